@@ -8,6 +8,7 @@ from urllib.parse import quote
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
 from support.programs import expect, output_of_failure, run
+from support.projects import Project, service
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import count, create_db, other_than, wait_for_writer
 from support.waiting import wait_until
@@ -192,3 +193,13 @@ def test_a_backup_says_that_its_task_was_killed(cluster: Cluster, directory: Pat
 def test_a_move_names_a_path_that_its_task_reads(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", f"{directory}:/media:ro")
     expect(cluster.attempt("volume", "move", "data", "--monitor", "0").stderr, f'the path "{directory}" does not move')
+
+
+def test_a_move_stops_nothing_if_a_port_has_an_address_of_the_old_node(cluster: Cluster, directory: Path) -> None:
+    for worker in ("w2", "w3"):
+        cluster.goatctl("node", "pause", worker)
+    project = Project(cluster, directory, "bound")
+    project.write({"db": service("data:/data", ports=["192.0.2.1:8080:80"])}, volumes={"data": {}})
+    project.apply()
+    cluster.goatctl("node", "activate", "w2")
+    expect(cluster.refusal("volume", "move", "bound_data", "--to", "w2"), "nothing was stopped", "lacks the address")

@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
-use goat_core::model::{ClusterId, LifeId, volume};
+use goat_core::model::{ClusterId, LifeId, NodeId, volume};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -32,6 +32,7 @@ struct LifeRecord {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct UseRecord {
     pub cluster: ClusterId,
+    pub node: NodeId,
     pub fencing_token: u64,
 }
 
@@ -102,7 +103,7 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest)
 /// Records a task that is about to start. It starts without the record if the disk is full, or the agent cannot write Docker's files.
 pub(super) async fn record_use(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let Some(cluster) = request.cluster.filter(|_| request.records_use) else { return Ok(()) };
-    let record = UseRecord { cluster, fencing_token: request.meta.fencing_token };
+    let record = UseRecord { cluster, node: runtime.node, fencing_token: request.meta.fencing_token };
     let names: Vec<String> = volume::binding_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
     for name in &names {
         if let Some(volume) = inspect(runtime, name).await?

@@ -255,8 +255,15 @@ fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
     let found = |volume: Volume| {
         let last_use = volume_records::last_use_of(&volume);
         FoundVolume {
-            cluster_id: labels::read_cluster(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
-            node_id: labels::read_node(&volume.labels).map(|id| id.to_string()).unwrap_or_default(),
+            // A volume of Compose has no labels, and is the cluster's since a task has used it.
+            cluster_id: labels::read_cluster(&volume.labels)
+                .or(last_use.map(|it| it.cluster))
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
+            node_id: labels::read_node(&volume.labels)
+                .or(last_use.map(|it| it.node))
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
             life: volume_records::life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
             last_use: last_use.map_or(0, |record| record.fencing_token),
             last_use_cluster_id: last_use.map(|record| record.cluster.to_string()).unwrap_or_default(),
