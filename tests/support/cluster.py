@@ -158,7 +158,7 @@ class Cluster:
     def remove_spare_copies(self) -> None:
         for row in self.read("volume", "ls"):
             if row["spare"]:
-                self.goatctl("volume", "rm", row["name"], "--node", row["node"])
+                self.goatctl("volume", "rm", row["name"], "--node", row["node"], "--force")
 
     def active_transfers(self) -> list[Any]:
         return [row for row in self.read("volume", "transfers") if row["phase"] not in ("done", "failed")]

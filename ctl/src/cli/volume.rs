@@ -33,7 +33,7 @@ pub enum VolumeCommand {
         /// Only delete the record, as for a lost node: tasks that wait for the volume start with an empty one
         #[arg(long)]
         forget: bool,
-        /// Delete an earlier copy although the node with the volume does not respond
+        /// Delete an earlier copy although the one in use may be lost
         #[arg(short, long)]
         force: bool,
     },

@@ -9,7 +9,7 @@ mod steps;
 pub mod transfer;
 
 use goat_core::model::LifeId;
-use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};
+use goat_proto::v1::{FindVolumesRequest, ForgetVolumeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
 use super::file::report;
@@ -34,24 +34,38 @@ pub async fn rm(
 ) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
     let spares = nodes_with_spares(&volumes, name);
-    let absent = volumes.iter().find(|it| it.name == name && !it.is_spare && it.node_state != "ready").cloned();
+    let home = volumes.iter().find(|it| it.name == name && !it.is_spare).cloned();
     match &named(volumes, name, node)?[..] {
-        [copy] if copy.is_spare && !copy.is_older_than_backup && absent.is_some() && !forget && !force => {
-            let home = absent.unwrap_or_default().node;
-            let on = &copy.node;
-            Err(Failure::failed(format!(
-                "the copy on {on} may be the last one of {name}, since {home} does not respond"
-            ))
-            .with_hint(format!(
-                "save it with `goatctl volume export {name} {name}.tar --node {on}`; --force deletes it"
-            )))
+        [volume] => {
+            if let Some(home) = home.filter(|_| volume.is_spare && !forget && !force) {
+                check_is_not_last(context, volume, &home).await?;
+            }
+            remove(context, volume, forget, &spares).await
         }
-        [volume] => remove(context, volume, forget, &spares).await,
         several => {
             Err(Failure::usage(format!("{} nodes have a volume {name}", several.len()))
                 .with_hint("choose one with --node"))
         }
     }
+}
+
+/// Refuses to delete an earlier copy if the one that has taken its place may be lost.
+async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volume) -> Result<(), Failure> {
+    let Volume { name, node: on, .. } = spare;
+    let problem = if home.node_state == "ready" {
+        let request = FindVolumesRequest { node: home.node_id.clone(), volumes: vec![name.clone()] };
+        match context.client.operate(request, NodeOperationsClient::find_volumes).await {
+            Ok(found) if found.volumes.contains(name) => return Ok(()),
+            Ok(_) => "no longer has it".into(),
+            Err(failure) => format!("could not be asked: {}", failure.message),
+        }
+    } else {
+        "does not respond".into()
+    };
+    Err(Failure::failed(format!("the copy on {on} may be the last one of {name}, since {} {problem}", home.node))
+        .with_hint(format!(
+            "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force deletes it"
+        )))
 }
 
 pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {

@@ -62,8 +62,10 @@ def test_an_earlier_copy_displaces_no_backup_of_the_newer_data(cluster: Cluster,
     cluster.goatctl(*backup(store, *DUMP))
     cluster.remove_services()
     cluster.goatctl("volume", "rm", "data", "--node", target)
-    project.apply()
+    expect(project.apply(), "data has only earlier copies")
     expect(cluster.refusal(*backup(directory / "other-store")), "--confirm")
+    cluster.goatctl(*backup(directory / "other-store", "--schedule", "0 3 29 2 *"))
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     cluster.goatctl("volume", "backup", "data", "--forget")
     expect(cluster.refusal(*backup(store, *DUMP)), "--confirm")
     cluster.goatctl(*backup(store, *DUMP, "--confirm"))
@@ -87,13 +89,16 @@ def test_a_dump_is_not_filed_under_the_volume_that_its_program_has_left(cluster:
     assert project.inside("db", "cat /data/db") == "rows"
 
 
-@pytest.mark.parametrize("replicas", [0, 1])
-def test_steps_prepare_a_volume_that_was_emptied(cluster: Cluster, project: Project, directory: Path, replicas: int) -> None:
+def test_a_step_prepares_an_emptied_volume_on_request(cluster: Cluster, project: Project, directory: Path) -> None:
     step = {"command": ["touch", "/data/prepared"]}
     deploy(project, service("data:/data", script=f"[ -e /data/prepared ] || exit 1; {IDLE}", pre_start=[step]), "rows")
     (directory / "empty").mkdir()
-    cluster.goatctl("service", "scale", "shop-db", replicas, *NOW)
-    cluster.goatctl("volume", "import", "data", directory / "empty", "--force", *NOW)
+    cluster.goatctl("service", "scale", "shop-db", 0, *NOW)
+    remedy = "service restart shop-db-pre-start-1"
+    expect(cluster.attempt("volume", "import", "data", directory / "empty", "--force", *NOW).stderr, f"`goatctl {remedy}`")
+    assert list(cluster.files("data").iterdir()) == []
+    cluster.goatctl(*remedy.split(), *NOW)
+    wait_until("the step has run", (cluster.files("data") / "prepared").exists)
     cluster.goatctl("service", "scale", "shop-db", 1, *NOW)
     assert project.inside("db", "ls /data") == "prepared"
 

@@ -7,7 +7,7 @@ use goat_core::model::{Mode, ServiceSpec};
 use goat_proto::v1::Node;
 
 use super::findings::Findings;
-use super::mounts::Comparison;
+use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
 use crate::cmd::changed_mounts::{mount_at, source_of};
 use crate::compose::plan::PlannedService;
@@ -15,7 +15,11 @@ use crate::exit::Failure;
 
 pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut Findings) -> Result<(), Failure> {
     let specs = comparison.planned.iter().filter_map(PlannedService::new_spec);
-    let mut changes: Vec<_> = specs.filter_map(|spec| Some((comparison.spec_before(spec)?, spec))).collect();
+    // A renamed service may have had no mount by which to know it.
+    let before = |spec: &ServiceSpec| {
+        comparison.spec_before(spec).or_else(|| comparison.left().find(|old| has_same_program(old, spec)))
+    };
+    let mut changes: Vec<_> = specs.filter_map(|spec| Some((before(spec)?, spec))).collect();
     // A step has the mounts of its owner, and no task that could keep data.
     let is_step = |name: &String| comparison.current.iter().any(|other| other.spec.placement.after.contains(name));
     changes.retain(|(before, _)| before.mode != (Mode::Replicated { replicas: 0 }) && !is_step(&before.name));
@@ -32,9 +36,14 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
                 findings.refuse(
                     format!("{path} of {name} changes from the volume of its image to the new, empty volume {volume}"),
                     format!(
-                        "to keep the data, run `goatctl cp {name}.1:{path} ./saved` while nothing writes it, and `goatctl volume \
-                         import {volume} ./saved --owner UID:GID`"
+                        "to keep the data, run `goatctl cp {name}.1:{path} ./{volume}` while nothing writes it, and `goatctl volume \
+                         import {volume} ./{volume} --owner UID:GID --to NODE` with the user and the node of that task"
                     ),
+                );
+            } else if let Some(mount) = mount_at(after, path).filter(|mount| mount.source.starts_with('/')) {
+                findings.refuse(
+                    format!("{path} of {name} changes from the volume of its image to the path {}", mount.source),
+                    format!("to keep the data, get it with `goatctl cp {name}.1:{path} DIR`, and put it into that path of the node"),
                 );
             } else if loses_image_volume(after, path) {
                 findings.warn(format!(

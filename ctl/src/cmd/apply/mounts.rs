@@ -52,10 +52,18 @@ impl Comparison<'_> {
         current_spec(self.current, &spec.name).or_else(|| self.renamed_from(spec))
     }
 
+    /// Returns the services that the file no longer contains.
+    pub fn left(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let left = self.planned.iter().filter(|service| matches!(service.effect, Effect::Removed | Effect::NotInFile));
+        left.filter_map(|it| current_spec(self.current, &it.name))
+    }
+
+    fn is_pruned(&self, name: &str) -> bool {
+        self.planned.iter().any(|it| it.name == name && matches!(it.effect, Effect::Removed))
+    }
+
     /// Returns the service that the file no longer contains, and that is most like a new one in its program, data and targets.
     fn renamed_from(&self, spec: &ServiceSpec) -> Option<&ServiceSpec> {
-        let left = self.planned.iter().filter(|service| matches!(service.effect, Effect::Removed | Effect::NotInFile));
-        let candidates: Vec<&ServiceSpec> = left.filter_map(|it| current_spec(self.current, &it.name)).collect();
         let likeness = |old: &&ServiceSpec| {
             let has_source = |mount: &&Mount| {
                 !mount.source.is_empty() && spec.mounts.iter().any(|new| source_of(new, spec) == source_of(mount, old))
@@ -64,17 +72,22 @@ impl Comparison<'_> {
             let at_targets = || old.mounts.iter().filter(|mount| mount_at(spec, &mount.target).is_some());
             let is_same_program = has_same_program(old, spec);
             // Another program can take the place of one, as Valkey that of Redis.
-            let leaves_data = at_targets().any(|mount| !self.is_still_used(mount, old));
+            let leaves_data = (is_same_program || self.is_pruned(&old.name))
+                && at_targets().any(|mount| !self.is_still_used(mount, old));
             (leaves_data || (is_same_program && sources > 0)).then(|| (is_same_program, sources, at_targets().count()))
         };
-        candidates.into_iter().filter(|old| likeness(old).is_some()).max_by_key(likeness)
+        self.left().filter(|old| likeness(old).is_some()).max_by_key(likeness)
     }
 
-    /// Whether the file still mounts some data, and writes it if `old` does. A reader, such as a backup, does not take it over.
+    /// Whether a service of the file goes on with some data of `old`. A reader does not, nor another program that had it before, such
+    /// as a backup.
     fn is_still_used(&self, mount: &Mount, old: &ServiceSpec) -> bool {
         let source = source_of(mount, old);
-        source.is_empty()
-            || self.mounts().any(|(spec, new)| source_of(new, spec) == source && (mount.read_only || !new.read_only))
+        let continues = |(spec, new): (&ServiceSpec, &Mount)| {
+            let is_heir = has_same_program(spec, old) || current_spec(self.current, &spec.name).is_none();
+            source_of(new, spec) == source && (mount.read_only || (is_heir && !new.read_only))
+        };
+        source.is_empty() || self.mounts().any(continues)
     }
 
     fn mounts(&self) -> impl Iterator<Item = (&ServiceSpec, &Mount)> {
@@ -163,10 +176,8 @@ impl Comparison<'_> {
             start.replace('_', "-") == self.stack.name && rest.starts_with('_')
         };
         let is_mounted = |name: &str| {
-            let is_pruned =
-                |name: &str| self.planned.iter().any(|it| it.name == name && matches!(it.effect, Effect::Removed));
             let present =
-                self.current.iter().filter(|now| !now.removed && !is_pruned(&now.spec.name)).map(|now| &now.spec);
+                self.current.iter().filter(|now| !now.removed && !self.is_pruned(&now.spec.name)).map(|now| &now.spec);
             let mut specs = present.chain(self.stack.services.iter().map(|service| &service.spec));
             specs.any(|spec| spec.mounts.iter().any(|mount| may_be_named(mount, spec, name)))
         };

@@ -19,7 +19,6 @@ use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::wait::{TransferWait, WaitOutcome, wait};
 
 /// Parts that are read ahead.
 const QUEUED_PARTS: usize = 16;
@@ -64,34 +63,16 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
     Err(failure.with_hint("the import has not replaced any file"))
 }
 
-fn is_empty_dir(path: &Path) -> bool {
-    path.read_dir().is_ok_and(|mut entries| entries.next().is_none())
-}
-
 /// Waits for an import whose files have arrived, and says what follows from it.
 async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImportArgs) -> Result<(), Failure> {
     let VolumeImportArgs { name, wait: flags, .. } = args;
     let volumes = context.client.list_volumes().await?;
-    let mut services = steps::services_of(context, name).await?;
+    let services = steps::services_of(context, name).await?;
     if let Some(other) = volumes.iter().find(|it| services.is_empty() && it.name.ends_with(&format!("_{name}"))) {
         print_stderr(&format!(
             "warning: {name} is not {}: the volume of a stack has the stack in its name",
             other.name
         ));
-    }
-    if is_empty_dir(&args.source) && !flags.wait.detach {
-        let mut import = TransferWait(started.clone());
-        if wait(&context.client, &mut import, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await?
-            == WaitOutcome::Detached
-        {
-            return Err(Failure::failed("interrupted before the import was complete"));
-        }
-        let repetition = steps::repeat(context, &services).await?;
-        services.clone_from(&repetition.others);
-        let repeated = repetition.wait(context, flags).await;
-        if repeated.map_err(|failure| failure.with_hint(format!("{name} was emptied")))? == WaitOutcome::Detached {
-            return Err(Failure::failed(format!("{name} was emptied; interrupted before its steps were complete")));
-        }
     }
     steps::name_completed(context, name, &services).await?;
     transfer::finish(context, started, flags).await?;
@@ -108,7 +89,7 @@ fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
 impl Source {
     fn open(path: &Path, owner: Option<(u32, u32)>, replaces: bool) -> Result<Self, Failure> {
         // An empty directory only empties a volume. Its owner and its mode would keep the tasks from writing.
-        if replaces && owner.is_none() && is_empty_dir(path) {
+        if replaces && owner.is_none() && path.read_dir().is_ok_and(|mut entries| entries.next().is_none()) {
             return Ok(Self::Archive(Box::new(io::repeat(0).take(END_OF_ARCHIVE_BYTES))));
         }
         if path.is_dir() {

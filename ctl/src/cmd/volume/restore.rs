@@ -18,6 +18,8 @@ use crate::wait::WaitOutcome;
 
 /// A part of the error of a load without a task.
 const NO_TASK: &str = "no running task mounts";
+/// A part of the error of a restore of files that finds a dump.
+const IS_DUMP: &str = " is a dump;";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
@@ -25,7 +27,11 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     if load.as_ref().is_some_and(|command| command.0.is_empty()) {
         return Err(Failure::usage("--load: the command is empty"));
     }
-    let store = store_of(store, known.store.clone(), &name)?;
+    let store = match store_of(store, known.store.clone(), &name) {
+        Err(failure) => return Err(with_name_in_stack(context, &name, failure).await),
+        Ok(store) => store,
+    };
+    let has_target = to.is_some();
     let snapshot = backup.unwrap_or_default();
     let load_command = match load {
         Some(command) => command.0,
@@ -66,8 +72,20 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
              goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
              goatctl service scale SERVICE 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
         )),
+        false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+/// Names the volume of a stack that a user has called by its key in the file.
+async fn with_name_in_stack(context: &CommandContext, key: &str, failure: Failure) -> Failure {
+    let rows = context.client.list_backup_settings().await.map(|reply| reply.volumes).unwrap_or_default();
+    match rows.iter().find(|row| row.volume.ends_with(&format!("_{key}"))) {
+        Some(row) => {
+            failure.with_hint(format!("the volume of a stack has the stack in its name, as {} has", row.volume))
+        }
+        None => failure,
+    }
 }
 
 /// Returns the stored load command if the wanted backup is a dump. The store may also have backups of files.
@@ -110,7 +128,10 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
         let on = &spare.node;
         let removal = format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost)");
         let hint = if spare.is_older_than_backup {
-            format!("that copy is older than the last backup: delete it with {removal}, and repeat this command")
+            format!(
+                "that copy is older than the last backup; in case the backup cannot be read, save the copy with `goatctl volume export \
+                 {name} {name}-{on}.tar --node {on}`; then delete it with {removal}, and repeat this command"
+            )
         } else {
             format!(
                 "that copy may have data that the dump lacks: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \

@@ -1,5 +1,5 @@
 //! The services that have prepared a volume once, and whose work is gone when it gets other data. The steps of `pre_start` run again
-//! on an empty volume. Otherwise the user decides: a migration may be the reason for a restore.
+//! for the dump of a lost volume. Otherwise the user decides: a migration may be the reason for a restore.
 
 use goat_core::model::{RestartCondition, TaskState};
 use goat_core::service_restore::CurrentService;
