@@ -182,7 +182,9 @@ def test_no_backup_succeeds_in_a_store_that_has_lost_a_file(cluster: Cluster, di
 
 
 def test_a_backup_whose_data_is_pruned_meanwhile_is_no_success(cluster: Cluster, directory: Path, hook: Path) -> None:
-    hook.write_text(f'if [ "$1" = backup ]; then {shutil.which("restic")} "$@"; rm {directory}/store/data/*/*; exit; fi')
+    (cluster.files("data") / "db").write_text("rows")
+    # The hook removes itself first, since the inner restic would run it again.
+    hook.write_text(f'if [ "$1" = backup ] && rm {hook}; then restic "$@"; rm -f {directory}/store/data/*/*; exit; fi')
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "backup", "data", "--pause", *store), "the store has lost a file")
 
