@@ -43,15 +43,6 @@ pub async fn find(
         return Ok(Vec::new());
     }
     let mut recorded = context.client.list_volumes().await?;
-    for name in &unknown {
-        let copies: Vec<&Volume> = recorded.iter().filter(|volume| volume.name == **name).collect();
-        if !copies.is_empty() && copies.iter().all(|copy| copy.is_spare) {
-            let nodes = list(copies.iter().map(|copy| &copy.node));
-            findings.warn(format!(
-                "{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"
-            ));
-        }
-    }
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     recorded.retain(|volume| !volume.is_spare);
     let found =
