@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use goat_core::model::UpdateState;
+use goat_core::model::{TaskState, UpdateState};
 use goat_proto::v1::{self, Convergence, SlotStatus};
 use tokio::time::Instant;
 
@@ -105,7 +105,12 @@ impl ConvergenceTracker {
         let Some(slot) = blocking.filter(|_| status.convergence() == Convergence::Blocked) else {
             return PollResult::Pending(STABLE_AFTER);
         };
+        // An earlier update may be blocked while the task that a transfer has stopped starts again.
+        let is_starting = |state| (TaskState::Assigned..TaskState::Running).contains(&state);
+        let is_returning = self.change.kind == ChangeKind::Transfer
+            && status.counts.iter().any(|count| count.task_state().is_some_and(is_starting));
         match slot.status {
+            SlotStatus::Unplaceable if slot.task.is_successor && is_returning => PollResult::Pending(STABLE_AFTER),
             SlotStatus::CrashLoop if failing < FAILING_FOR => PollResult::Pending(FAILING_FOR - failing),
             SlotStatus::CrashLoop | SlotStatus::BackOff => PollResult::Failed(self.crash_loop_failure(progress, slot)),
             _ if unchanged < STABLE_AFTER => PollResult::Pending(STABLE_AFTER - unchanged),
