@@ -12,7 +12,7 @@ BUILD = "tests/tools/build"
 PYTEST = [PYTHON, "-m", "pytest", "-c", "tests/pytest.ini"]
 TESTCLUSTER = str(BUILT / "testcluster")
 # A job of the lowest priority may have to wait for all others.
-REST_LIMIT_MINUTES = 60
+REST_LIMIT_MINUTES = 75
 # Each test of these programs has a cluster of its own, and is a job of its own.
 SPLIT_PROGRAMS = {"tests/harm", "tests/e2e", "testcluster/drills"}
 # The modules of those programs that stay one job, since their tests share a cluster.

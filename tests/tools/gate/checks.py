@@ -1,6 +1,8 @@
 """Tests of the gate's own decisions: a gate that selects or judges wrongly would hide every other fault."""
 
 import contextlib
+import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -124,6 +126,18 @@ def test_the_time_of_a_detached_process_is_counted(tmp_path: Path) -> None:
     command = [sys.executable, str(Path(__file__).with_name("measure.py")), str(tmp_path / "time")]
     assert subprocess.call([*command, "sh", "-c", script, sys.executable, spin]) == 3
     assert float((tmp_path / "time").read_text()) >= 0.5
+
+
+def test_a_computation_yields_to_other_sessions_and_ends_with_the_run(tmp_path: Path) -> None:
+    job = Job("computation", ["sh", "-c", "nice; cat /proc/self/autogroup || echo none; exec sleep 600"], Need.REST)
+    command, environment = runner.launch(job, str(tmp_path / "time"))
+    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
+        assert process.stdout
+        niceness, group = process.stdout.readline(), process.stdout.readline()
+        os.killpg(process.pid, signal.SIGTERM)
+        assert process.stdout.read() == ""
+    assert niceness == "19\n"
+    assert group == "none\n" or group.endswith(" nice 19\n")
 
 
 def test_only_the_crates_of_others_are_copied_from_another_clone(tmp_path: Path) -> None:

@@ -46,7 +46,7 @@ def launch(job: Job, time_file: str) -> tuple[list[str], dict[str, str]]:
     command = [sys.executable, str(Path(__file__).with_name("measure.py")), time_file]
     command += ["timeout", "--foreground", "--verbose", "--kill-after=10s", f"{job.limit_minutes}m"]
     if job.need is Need.REST:
-        command += ["nice", "-n", "19"]
+        command += [sys.executable, str(Path(__file__).with_name("idle.py"))]
     environment = os.environ | {"GOAT_TEST_CORES_RESERVED": "1", "GOAT_PROGRAMS": str(BUILT)}
     # tests/run sets this if it has started a daemon.
     daemon = environment.pop("GOAT_TEST_DOCKER_PID", "")
