@@ -206,3 +206,9 @@ def test_a_damaged_backup_displaces_no_good_one(cluster: Cluster, directory: Pat
     (cluster.files("data") / "db").write_text(os.urandom(100_000).hex())
     expect(cluster.refusal("volume", "backup", "data"), "old ones were not deleted", "restic check")
     assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"
+
+
+def test_restic_yields_to_the_agent(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text(f"nice >{directory}/niceness")
+    save(cluster, directory, "rows")
+    assert int((directory / "niceness").read_text()) == min(os.nice(0) + 10, 19)

@@ -96,8 +96,9 @@ impl<'a> Restic<'a> {
     }
 
     fn start(&self, arguments: &[&str], dir: &Path) -> Result<Process, Error> {
+        // restic keeps all processors busy, and shares the agent's cgroup. The heartbeats must come first.
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "restic"]).args(arguments).current_dir(dir).kill_on_drop(true);
+        command.args(["--pdeathsig", "KILL", "nice", "restic"]).args(arguments).current_dir(dir).kill_on_drop(true);
         for (key, _) in
             std::env::vars_os().filter(|(key, _)| key.to_str().is_some_and(|key| key.starts_with("RESTIC_")))
         {

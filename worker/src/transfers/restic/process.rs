@@ -18,7 +18,7 @@ use super::damage::{DamageKind, DamageReport};
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
 
-/// The exit code of setpriv for a program that does not exist.
+/// The exit code of nice for a program that does not exist.
 const NOT_FOUND: i32 = 127;
 /// Time in which an interrupted restic must end.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
