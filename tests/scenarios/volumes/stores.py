@@ -212,3 +212,20 @@ def test_restic_yields_to_the_agent(cluster: Cluster, directory: Path, hook: Pat
     hook.write_text(f"nice >{directory}/niceness")
     save(cluster, directory, "rows")
     assert int((directory / "niceness").read_text()) == min(os.nice(0) + 10, 19)
+
+
+def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster: Cluster, directory: Path) -> None:
+    store = directory / "store"
+    rows = os.urandom(100_000).hex()
+    save(cluster, directory, "good", "--keep-last", 2)
+    save(cluster, directory, rows)
+    pack = max((store / "data").glob("*/*"), key=lambda pack: pack.stat().st_size)
+    with pack.open("r+b") as file:
+        file.seek(1_000)
+        file.write(b"damage")
+    expect(cluster.refusal("volume", "backup", "data"), f"{pack.relative_to(store)} of the store is damaged", "rebuild-index")
+    assert restic(store, "dump", cluster.read("volume", "backups", "data")[0]["id"], "/_data/db") == "good"
+    pack.rename(directory / "damaged")
+    restic(store, "rebuild-index")
+    cluster.goatctl("volume", "backup", "data")
+    assert restored(cluster) == rows

@@ -43,6 +43,8 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of newest backups whose size is computed if the store does not have it. Each takes a call of restic.
 const MEASURED_BACKUPS: usize = 3;
+/// The part of a store that is read before old backups are deleted. restic chooses its files at random.
+const READ_BACK_BYTES: u64 = 512 << 20;
 /// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
 const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
 
@@ -247,6 +249,17 @@ impl<'a> Restic<'a> {
             async || self.start(&["--no-lock", "check", cache], Path::new("/"))?.follow_check(LIST_TIMEOUT).await;
         // Without a lock, a file that another program has just pruned seems to be lost once.
         if check().await?.is_none() { Ok(None) } else { check().await }
+    }
+
+    /// Returns the id of a file of the store whose contents are damaged, if one is among those that are read.
+    pub async fn damaged_pack(&self) -> Result<Option<String>, Error> {
+        let part = format!("--read-data-subset={}M", READ_BACK_BYTES >> 20);
+        let mut process = self.start(&["--no-lock", "check", &part], Path::new("/"))?;
+        let ended = process.follow(LONG_TIMEOUT, |_| false).await;
+        match process.damaged_pack() {
+            None => ended.map(|()| None),
+            found => Ok(found),
+        }
     }
 
     /// Deletes a backup that must not be restored.

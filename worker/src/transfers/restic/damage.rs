@@ -5,6 +5,8 @@
 pub(in crate::transfers) enum DamageKind {
     /// The index is damaged, or lists data that is gone. A new backup may refer to that.
     Index,
+    /// A file has other contents than were written.
+    Contents,
     /// The backup with which a new one is compared cannot be read, or lacks data.
     Parent,
     /// A backup could not be deleted. restic 0.17 and 0.18 end with 0 then.
@@ -12,7 +14,9 @@ pub(in crate::transfers) enum DamageKind {
 }
 
 /// The beginning of a line, and a further part.
-const PATTERNS: [(&str, &str, DamageKind); 8] = [
+const PATTERNS: [(&str, &str, DamageKind); 10] = [
+    ("Pack ID does not match", "", DamageKind::Contents),
+    ("pack ", " errors: [", DamageKind::Contents),
     ("pack ", ": does not exist", DamageKind::Index),
     ("pack ", ": unexpected file size", DamageKind::Index),
     ("error: error loading index", "invalid data", DamageKind::Index),
@@ -62,11 +66,29 @@ impl DamageReport {
     pub fn of(&self, kind: DamageKind) -> Option<String> {
         (self.kind == Some(kind)).then(|| format!("{:.200}", String::from_utf8_lossy(&self.line)))
     }
+
+    /// Returns the id in a line of the kind [`DamageKind::Contents`], or its beginning.
+    pub fn damaged_pack(&self) -> Option<String> {
+        let is_id = |word: &&str| word.len() >= 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        self.of(DamageKind::Contents)?.split([' ', ',']).find(is_id).map(str::to_owned)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn damaged_contents_are_named_by_old_and_new_versions() {
+        for line in [
+            "Pack ID does not match, want b2a5313c0216, got 24cd542c2854\n",
+            "pack b2a5313c0216 contains 2 errors: [blob 9e629b8f75da: ciphertext verification failed]\n",
+        ] {
+            let mut report = DamageReport::default();
+            report.add(line.as_bytes());
+            assert_eq!(report.damaged_pack().as_deref(), Some("b2a5313c0216"));
+        }
+    }
 
     #[test]
     fn a_report_is_found_in_any_pieces_and_before_any_output() {

@@ -162,6 +162,11 @@ impl Process {
         self.damage.of(DamageKind::Parent).is_some()
     }
 
+    /// Returns the id of the file whose contents `restic check` has found damaged.
+    pub fn damaged_pack(&self) -> Option<String> {
+        self.damage.damaged_pack()
+    }
+
     fn error(&self, code: Option<i32>) -> Error {
         let store = self.repository();
         let text = self.errors.text();
