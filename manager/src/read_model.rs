@@ -125,6 +125,7 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus, gran
 pub fn volume(state: &State, row: &Volume) -> v1::Volume {
     const MAX_SHOWN_SERVICES: usize = 20;
     let node = state.node(row.node);
+    let has_copy_in_use = state.volumes().nodes_with(&row.name).next().is_some();
     v1::Volume {
         name: row.name.clone(),
         node_id: row.node.to_string(),
@@ -132,7 +133,8 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         node_state: node.map_or("", |node| node.state.as_str()).into(),
         created_at_ms: row.created_at_ms,
         life: row.life().to_string(),
-        is_spare: row.is_spare && state.volumes().nodes_with(&row.name).next().is_some(),
+        is_spare: row.is_spare && has_copy_in_use,
+        is_left_over: row.is_spare && !has_copy_in_use,
         is_older_than_backup: state.is_older_than_backup(row) && !row.has_own_data(),
         is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),
         services: state

@@ -62,7 +62,7 @@ def test_an_earlier_copy_displaces_no_backup_of_the_newer_data(cluster: Cluster,
     cluster.goatctl(*backup(store, *DUMP))
     cluster.remove_services()
     cluster.goatctl("volume", "rm", "data", "--node", target)
-    project.apply()
+    expect(project.apply(), "data has only earlier copies")
     expect(cluster.refusal(*backup(directory / "other-store")), "--confirm")
     cluster.goatctl(*backup(directory / "other-store", "--schedule", "0 3 29 2 *"))
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")

@@ -43,6 +43,14 @@ pub async fn find(
         return Ok(Vec::new());
     }
     let mut recorded = context.client.list_volumes().await?;
+    for name in &unknown {
+        let nodes = list(recorded.iter().filter(|it| it.name == **name && it.is_left_over).map(|it| &it.node));
+        if !nodes.is_empty() {
+            findings.warn(format!(
+                "{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"
+            ));
+        }
+    }
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     recorded.retain(|volume| !volume.is_spare);
     let found =
