@@ -316,9 +316,16 @@ pub fn name_in_slot(mount: &Mount, spec: &ServiceSpec, service: ServiceId, slot:
 
 /// Whether a mount has this name for some task of its service, with any number of replicas and on any node. In doubt it has.
 pub fn may_be_named(mount: &Mount, spec: &ServiceSpec, name: &str) -> bool {
-    let pattern = template::expand(&mount.source, |placeholder| match placeholder {
-        Placeholder::ServiceName => spec.name.clone(),
-        Placeholder::TaskName => format!("{}.*", spec.name),
+    may_be_named_on(mount, spec, name, None)
+}
+
+/// Like [`may_be_named`], on one node if that is given.
+pub fn may_be_named_on(mount: &Mount, spec: &ServiceSpec, name: &str, node: Option<&Node>) -> bool {
+    let pattern = template::expand(&mount.source, |placeholder| match (placeholder, node) {
+        (Placeholder::ServiceName, _) => spec.name.clone(),
+        (Placeholder::TaskName, _) => format!("{}.*", spec.name),
+        (Placeholder::NodeId, Some(node)) => node.id.to_string(),
+        (Placeholder::NodeHostname, Some(node)) => node.name.clone(),
         _ => "*".into(),
     });
     match pattern.split_once('*').zip(pattern.rsplit_once('*')) {

@@ -18,9 +18,21 @@ pub fn unfit_reason(state: &State, volumes: &[String], node: &Node) -> Option<St
     if node.availability == Availability::Drain {
         return Some(format!("node {} is drained", node.name));
     }
+    if let Some(name) = volumes.iter().find(|name| is_named_for_other_node(state, name, node)) {
+        return Some(format!("{name} has another node than {} in its name", node.name));
+    }
     let mut services = volumes.iter().flat_map(|name| state.services_mounting(name));
     let excluded = services.find(|service| !service.removed && !allows_node(&service.spec, node))?;
     Some(format!("the constraints of {} exclude node {}", excluded.spec.name, node.name))
+}
+
+/// Whether services mount a volume, but only on another node, as with `data-{{.Node.Hostname}}`.
+fn is_named_for_other_node(state: &State, name: &str, node: &Node) -> bool {
+    let is_mounted_on = |node: Option<&Node>| {
+        let mut specs = state.services_mounting(name).map(|service| &*service.spec);
+        specs.any(|spec| spec.mounts.iter().any(|mount| volume::may_be_named_on(mount, spec, name, node)))
+    };
+    is_mounted_on(None) && !is_mounted_on(Some(node))
 }
 
 /// Returns the volumes that a transfer must not replace if its node has them: those of other programs and clusters.

@@ -130,3 +130,12 @@ def test_the_last_copy_is_named_and_not_removed_unasked(cluster: Cluster, projec
     expect(cluster.refusal("volume", "rm", "data", "--node", source), "may be the last one")
     assert (cluster.files("data", source) / "db").read_text() == "rows"
     cluster.goatctl("volume", "rm", "data", "--node", source, "--force")
+
+
+def test_files_for_a_volume_with_a_node_in_its_name_go_to_that_node(cluster: Cluster, directory: Path) -> None:
+    (directory / "db").write_text("rows")
+    cluster.create_container_service("db", ":", "--replicas", 0, "--mount", "data-{{.Node.Hostname}}:/data")
+    for worker in WORKERS:
+        cluster.goatctl("volume", "import", f"data-{worker}", directory, *NOW)
+        assert cluster.node_of(f"data-{worker}") == worker
+    expect(cluster.attempt("volume", "import", "data-w4", directory, *NOW).stderr, "data-w4 has another node than")
