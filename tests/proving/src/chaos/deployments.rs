@@ -9,6 +9,7 @@
 //! | `one` | one replica with `--on-disconnect stop` that often runs in slot 2 |
 //! | `shop-api` | deployed with `apply` |
 //! | `notes-db` | one replica with a writable directory of its project, whose files change, go back and move |
+//! | `ledger-*` | a writer with a step and a shared namespace, which is renamed, moved and restored |
 //! | `batch`, `sweep` | a job with replicas, and a global job with a schedule |
 //!
 //! In rounds with autolock, an operator unlocks the managers every few seconds.
@@ -16,6 +17,7 @@
 mod backups;
 mod changes;
 mod jobs;
+mod ledger;
 mod owner;
 mod sent_files;
 
@@ -26,7 +28,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join_all, join3, try_join_all};
 use goat_testcluster::cluster::layout::Layout;
 use goat_testcluster::cluster::{daemons, echo, launch};
 
@@ -150,7 +152,9 @@ const DEPLOYMENTS: [Deployment; 7] = [
 
 /// Whether the service is one of these. Their checks assume that nobody changes their containers by hand.
 pub fn contains(service: &str) -> bool {
-    [BATCH, SWEEP].contains(&service) || DEPLOYMENTS.iter().any(|deployment| deployment.name == service)
+    [BATCH, SWEEP].contains(&service)
+        || service.starts_with(ledger::STACK)
+        || DEPLOYMENTS.iter().any(|deployment| deployment.name == service)
 }
 
 /// The findings and the progress of all users.
@@ -197,8 +201,9 @@ impl Deployments {
         Ok(deployments)
     }
 
-    /// Creates the jobs. A cluster with a job does not count as healthy, so this follows the first wait for that.
+    /// Creates the jobs, and the stack with a step. A cluster with those does not count as healthy, so this follows the first wait for that.
     pub async fn create_jobs(&self) -> anyhow::Result<()> {
+        ledger::create(self).await?;
         jobs::create(self).await
     }
 
@@ -221,7 +226,7 @@ impl Deployments {
         let services = DEPLOYMENTS.iter().enumerate().map(|(nth, deployment)| {
             changes::make_changes(Owner::new(env, deployment.name, seed * 100 + nth as u64), deployment)
         });
-        join(join_all(services), jobs::run(env, seed)).await;
+        join3(join_all(services), jobs::run(env, seed), ledger::run(env, seed)).await;
         if !self.check_data().keys().any(|(volume, _)| volume == DB_VOLUME) {
             self.violation(format!("no task has written to the volume {DB_VOLUME}"));
         }

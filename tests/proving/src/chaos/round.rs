@@ -121,8 +121,8 @@ impl Chaos {
         let options =
             WorkloadOptions { clients: 4, pause: Duration::from_millis(90), replicas: 1, ..WorkloadOptions::default() };
         let workload = Workload::start(&client, options, self.seed);
-        users.create_crashing(&client).await?;
         deployments.create_jobs().await?;
+        users.create_crashing(&client).await?;
         let members = supervised.cluster.layout().first_managers().map(|member| member.name()).collect();
         let environment = Environment {
             cluster: &supervised.cluster,

@@ -16,6 +16,10 @@ pub(super) async fn create_password(deployments: &Deployments) -> anyhow::Result
     deployments.require(&deployments.secret_command(PASSWORD, PASSWORD)?).await
 }
 
+pub(super) fn store_options(deployments: &Deployments) -> anyhow::Result<String> {
+    Ok(format!("--store {} --password-secret {PASSWORD}", deployments.path(STORE)?))
+}
+
 /// Returns the records in the newest copy of a volume.
 fn records(deployments: &Deployments, volume: &str) -> String {
     let copies = deployments.check_data().into_iter().filter(|((name, _), _)| name == volume);
@@ -26,7 +30,7 @@ fn records(deployments: &Deployments, volume: &str) -> String {
 pub(super) async fn save_and_restore(owner: &Owner<'_>, number: u32) -> anyhow::Result<()> {
     let deployments = &owner.env.deployments;
     let before = records(deployments, DB_VOLUME);
-    let store = format!("--store {} --password-secret {PASSWORD}", deployments.path(STORE)?);
+    let store = store_options(deployments)?;
     if owner.goatctl(&format!("volume backup {DB_VOLUME} --stop --keep-last 1 {store}")).await {
         deployments.findings().saved_records = Some(before);
         *owner.env.state().changes.entry("user: a backup has succeeded").or_default() += 1;
