@@ -4,6 +4,8 @@
 //! other kind that follow it count as small, too. All others are good, and so is one that a user has confirmed.
 //! Only good backups count for the retention.
 
+use std::collections::BTreeSet;
+
 use jiff::civil::Date;
 
 use crate::model::LifeId;
@@ -71,6 +73,10 @@ impl Catalogue {
         // The measure of the last backup, if that is small.
         let mut larger: Option<&StoredBackup> = None;
         for other in self.0.iter().filter(|other| other.life == backup.life) {
+            // The user's word is about the data, whichever way it is saved.
+            if other.is_confirmed {
+                good = [None; 2];
+            }
             let measure = &mut good[usize::from(other.is_dump)];
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
                 (Some(own), Some(earlier)) => own.saturating_mul(SMALL_PARTS) < earlier,
@@ -128,7 +134,23 @@ impl Catalogue {
         }
         expired.extend(newer_small);
         expired.retain(|backup| Some(*backup) != other_kind);
+        while let Some(needed) = self.missing_link(&expired) {
+            expired.retain(|backup| backup.id != needed.id);
+        }
         expired
+    }
+
+    /// Returns an expired backup without which a good one would count as small: it has the user's confirmation, or a size in between.
+    fn missing_link(&self, expired: &[&StoredBackup]) -> Option<&StoredBackup> {
+        let gone: BTreeSet<&str> = expired.iter().map(|backup| backup.id.as_str()).collect();
+        let is_gone = |backup: &StoredBackup| gone.contains(backup.id.as_str());
+        let rest_with = |link: Option<&StoredBackup>| {
+            Self(self.0.iter().filter(|other| !is_gone(other) || Some(*other) == link).cloned().collect())
+        };
+        let rest = rest_with(None);
+        let demoted =
+            self.0.iter().position(|it| rest.larger_before(it).is_some() && self.larger_before(it).is_none())?;
+        self.0[..demoted].iter().rfind(|link| is_gone(link) && rest_with(Some(link)).larger_before(link).is_none())
     }
 
     /// Returns the last backup of another cluster that has gone on saving the same life after this backup's cluster had begun.

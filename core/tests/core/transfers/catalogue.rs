@@ -136,3 +136,21 @@ fn another_method_does_not_get_emptied_data_past_the_comparison() {
     backups.push(dump("2027-01-01T05", 100));
     assert_eq!(kept(&backups, last(1)), ["2027-01-01T05"]);
 }
+
+#[test]
+fn the_retention_makes_no_good_backup_small() {
+    let confirmed = StoredBackup { is_confirmed: true, ..backup("2027-02-01T03", 10) };
+    for link in [confirmed, backup("2027-02-01T03", 30)] {
+        let backups = [backup("2027-01-31T03", 100), link, backup("2027-02-02T03", 10), backup("2027-02-03T03", 10)];
+        let two_months = Retention { monthly: 2, ..Retention::default() };
+        assert_eq!(kept(&backups, two_months), ["2027-01-31T03", "2027-02-01T03", "2027-02-03T03"]);
+        assert_eq!(kept(&backups, last(1)), ["2027-02-03T03"]);
+    }
+}
+
+#[test]
+fn a_confirmation_holds_for_both_kinds() {
+    let dump = StoredBackup { is_dump: true, is_confirmed: true, ..backup("2027-01-02T03", 1) };
+    let backups = [backup("2027-01-01T03", 1_000), dump, backup("2027-01-03T03", 10)];
+    assert_eq!(chosen(&backups, "", FIRST).as_deref(), Ok("2027-01-03T03"));
+}

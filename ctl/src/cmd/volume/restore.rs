@@ -182,7 +182,14 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         is_extra: false,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
-    Catalogue(backups.iter().map(stored).collect()).choose(wanted).map(drop).map_err(Failure::failed)
+    let catalogue = Catalogue(backups.iter().map(stored).collect());
+    let chosen = catalogue.choose(wanted).map_err(Failure::failed)?;
+    // The list does not say which backups a user has confirmed, so only the node's verdict is certain.
+    if id.is_empty() && !chosen.is_confirmed {
+        let text = format!("the newest dump, {:.8}, is far smaller than an earlier backup", chosen.id);
+        return Err(Failure::failed(text).with_hint("choose one with --backup"));
+    }
+    Ok(())
 }
 
 /// Gives up a lost copy, and waits until its services run with an empty one.
