@@ -91,6 +91,17 @@ pub struct VolumeBackups {
     pub incomplete: Vec<TransferId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub saved_copy: Option<SavedCopy>,
+    /// Set from a change of the store until the next backup or restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_store: Option<FormerStore>,
+}
+
+/// The last backup in the store that a volume had before. The new store has nothing with which to compare the data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerStore {
+    pub life: LifeId,
+    /// Its size and that of the last good backup, if it is far smaller.
+    pub shrinkage: Option<(u64, u64)>,
 }
 
 /// The copy of a volume that was saved or restored last.
@@ -154,6 +165,12 @@ impl VolumeBackups {
     /// Returns the life that the backups continue; `None` if none is known to be in the store.
     pub fn saved_life(&self) -> Option<LifeId> {
         self.life.or(self.last.as_ref().map(|_| LifeId::ADOPTED))
+    }
+
+    /// Returns the sizes of the last backup in any store and of the last good one, if it is far smaller than that.
+    pub fn shrinkage(&self) -> Option<(u64, u64)> {
+        let small = self.last.as_ref().filter(|last| last.earlier_bytes > 0);
+        small.map(|last| (last.size_bytes, last.earlier_bytes)).or_else(|| self.former_store?.shrinkage)
     }
 
     fn timetable(&self) -> Option<Timetable> {

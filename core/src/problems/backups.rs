@@ -43,8 +43,7 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(problem) = problem {
         return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
     }
-    let last = row.last.as_ref().filter(|last| last.earlier_bytes > 0)?;
-    Some(shrunk_text(volume, last.size_bytes, last.earlier_bytes))
+    row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes))
 }
 
 /// Returns the command that restores a volume that a service needs, if its node is down or gone.

@@ -83,6 +83,7 @@ impl Versioned for VolumeBackups {
             || self.given_up_at_ms > 0
             || !self.incomplete.is_empty()
             || self.saved_copy.is_some()
+            || self.former_store.is_some()
             || self.last.as_ref().is_some_and(has_results)
         {
             LIVES_FORMAT

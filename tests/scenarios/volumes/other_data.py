@@ -139,3 +139,20 @@ def test_files_for_a_volume_with_a_node_in_its_name_go_to_that_node(cluster: Clu
         cluster.goatctl("volume", "import", f"data-{worker}", directory, *NOW)
         assert cluster.node_of(f"data-{worker}") == worker
     expect(cluster.attempt("volume", "import", "data-w4", directory, *NOW).stderr, "data-w4 has another node than")
+
+
+def test_a_schedule_for_another_store_does_not_make_emptied_data_good(cluster: Cluster, project: Project, directory: Path) -> None:
+    never = ["--schedule", "0 3 29 2 *"]
+    deploy(project, service("data:/data"), "many-rows")
+    cluster.goatctl(*backup(directory / "first", *DUMP))
+    project.inside("db", "echo >/data/db")
+    cluster.goatctl("volume", "backup", "data")
+    cluster.goatctl(*backup(directory / "second", *never))
+    expect(cluster.goatctl("status"), "the last backup of data has 1 B")
+    expect(cluster.refusal("volume", "backup", "data"), "the last backup of data has 1 B")
+    cluster.goatctl("volume", "backup", "data", "--confirm")
+    cluster.goatctl(*backup(directory / "third", *never))
+    cluster.remove_services()
+    cluster.remove_volumes()
+    deploy(project, service("data:/data"), "none")
+    expect(cluster.refusal("volume", "backup", "data"), "as after an empty start")

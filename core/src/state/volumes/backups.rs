@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
-    BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, KEPT_INCOMPLETE_BACKUPS,
+    BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, FormerStore, KEPT_INCOMPLETE_BACKUPS,
     MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
@@ -35,7 +35,8 @@ impl State {
     /// Whether the volume in use is not the one that its backups have: it has started empty since, or is an earlier copy. Nothing
     /// is saved or deleted then.
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
-        let (Some(saved), Ok(copy)) = (row.saved_life(), self.only_copy(&row.volume)) else { return false };
+        let saved = row.saved_life().or(row.former_store.map(|former| former.life));
+        let (Some(saved), Ok(copy)) = (saved, self.only_copy(&row.volume)) else { return false };
         self.format() >= LIVES_FORMAT && saved != copy.life()
     }
 
@@ -110,10 +111,11 @@ pub(in crate::state) fn set_backups(
         last: None,
         failure: None,
         life: None,
-        dump_targets: Vec::new(),
+        dump_targets: before.map(|before| before.dump_targets.clone()).unwrap_or_default(),
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
-        incomplete: Vec::new(),
+        incomplete: before.map(|before| before.incomplete.clone()).unwrap_or_default(),
         saved_copy: None,
+        former_store: before.and_then(|before| before.former_store),
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -123,15 +125,14 @@ pub(in crate::state) fn set_backups(
         }
         // The last backup and the last failure say nothing about another repository.
         if before.settings.store.place() == settings.store.place() {
-            row.incomplete.clone_from(&before.incomplete);
             row.last = before.last.clone();
             row.life = before.life;
             row.saved_copy = before.saved_copy;
-            row.dump_targets.clone_from(&before.dump_targets);
             row.failure = before.failure.clone();
-        } else if apply.state.awaits_restore(before) {
+        } else if let Some(life) = before.saved_life().filter(|_| apply.state.format() >= LIVES_FORMAT) {
             // Another store does not make the data right.
-            row.life = before.saved_life();
+            row.former_store = Some(FormerStore { life, shrinkage: before.shrinkage() });
+            row.life = apply.state.awaits_restore(before).then_some(life);
         }
     }
     put(apply, row);
@@ -173,6 +174,7 @@ pub(in crate::state) fn record_success(
                 life,
                 dump_targets,
                 saved_copy: saved_copy(apply, volume),
+                former_store: None,
                 ..row
             },
         );
@@ -220,7 +222,7 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
         let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
         // A copy that the restore has set aside may be newer than the backup.
         let saved_copy = saved_copy(apply, volume).map(|saved| SavedCopy { last_use: Version(0), ..saved });
-        put(apply, VolumeBackups { life: Some(life), failure, saved_copy, ..row });
+        put(apply, VolumeBackups { life: Some(life), failure, saved_copy, former_store: None, ..row });
     }
 }
 

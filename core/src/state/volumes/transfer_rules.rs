@@ -175,11 +175,11 @@ impl State {
                     return refuse(empty_start_text(name));
                 }
                 // Another store has nothing to compare it with.
-                let is_compared = is_confirmed || self.backups_in(name, &settings.store).is_some();
-                if let Some(small) =
-                    known.and_then(|row| row.last.as_ref()).filter(|last| last.earlier_bytes > 0 && !is_compared)
+                let is_compared = self.backups_in(name, &settings.store).is_some_and(|row| row.last.is_some());
+                if let Some((size_bytes, earlier_bytes)) =
+                    known.and_then(|row| row.shrinkage()).filter(|_| !is_compared && !is_confirmed)
                 {
-                    return refuse(shrunk_text(name, small.size_bytes, small.earlier_bytes));
+                    return refuse(shrunk_text(name, size_bytes, earlier_bytes));
                 }
                 has_life
             }
