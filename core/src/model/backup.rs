@@ -198,7 +198,7 @@ impl VolumeBackups {
 pub fn empty_start_text(volume: &str) -> String {
     format!(
         "{volume} does not have the data of its backups, as after an empty start, an import, a failed load or the return to an \
-         earlier copy, so none is made or deleted; bring the data back with `goatctl volume restore {volume} --force`, or keep the new data with \
+         earlier copy, so none is made or deleted; replace the present data with `goatctl volume restore {volume} --force`, or keep it with \
          `goatctl volume backup {volume} --confirm`"
     )
 }

@@ -7,7 +7,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use goat_core::model::backup::empty_start_text;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
 use tar::{Archive, Builder, EntryType, Header};
@@ -75,11 +74,12 @@ async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImport
         ));
     }
     steps::name_completed(context, name, &services).await?;
-    transfer::finish(context, started, flags).await?;
-    if backup::stored(&context.client, name).await?.is_some_and(|row| row.awaits_restore) {
-        print_stderr(&format!("warning: {}", empty_start_text(name)));
+    if backup::stored(&context.client, name).await?.is_some_and(|row| !row.life.is_empty()) {
+        print_stderr(&format!(
+            "warning: the backups of {name} pause after an import; check the data, and run `goatctl volume backup {name} --confirm`"
+        ));
     }
-    Ok(())
+    transfer::finish(context, started, flags).await
 }
 
 fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
