@@ -229,3 +229,19 @@ def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster:
     restic(store, "rebuild-index")
     cluster.goatctl("volume", "backup", "data")
     assert restored(cluster) == rows
+
+
+def test_a_failed_backup_hides_no_dump_and_outlasts_its_life(cluster: Cluster, directory: Path, hook: Path) -> None:
+    (cluster.files("data") / "db").write_text("rows")
+    back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'", "--keep-last", 1)
+    (cluster.files("data") / "db").write_text("part")
+    hook.write_text(f'case $1 in backup) {shutil.which("restic")} "$@"; exit 3;; forget) exit 1;; esac')
+    expect(cluster.refusal("volume", "backup", "data", "--pause"), "the incomplete backup is still in the store")
+    hook.unlink()
+    assert restored(cluster) == "rows"
+    (directory / "other").mkdir()
+    (directory / "other/db").write_text("other")
+    cluster.goatctl("volume", "import", "data", directory / "other", "--force", "--monitor", "0")
+    back_up(cluster, directory, "--confirm")
+    back_up(cluster, directory)
+    assert [row["method"] for row in cluster.read("volume", "backups", "data")] == ["dump", "pause", "dump"]

@@ -27,7 +27,7 @@ pub(super) async fn run(
         postpone(job, "the new backup was not found in the store");
         return Ok(());
     };
-    // A backup that has failed takes the place of no other, and goes with the next one that expires.
+    // A backup that has failed takes the place of no other, and goes with the next one of its life that expires.
     let failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
     let catalogue = catalogue(&snapshots);
     job.set_progress(|progress| {
@@ -45,7 +45,7 @@ pub(super) async fn run(
         postpone(job, "a restore reads the store");
         return Ok(());
     }
-    expired.extend(failed.iter().map(|it| it.id.as_str()));
+    expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
     check_contents(job, restic).await?;
     job.note("deleting old backups");
     match restic.prune(&expired).await {

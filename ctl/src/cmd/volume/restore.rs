@@ -6,7 +6,7 @@ use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
 
-use super::backup::{read_store, store_of, stored_settings};
+use super::backup::{self, read_store, store_of, stored_settings};
 use super::steps;
 use super::transfer::{self, is_lost};
 use crate::cli::{ConvergeFlags, RestoreArgs};
@@ -100,8 +100,12 @@ async fn stored_load_command(
         return Ok(Vec::new());
     }
     let backups = read_store(context, name, None, store.clone()).await?;
+    let row = backup::stored(&context.client, name).await?.unwrap_or_default();
+    // The node prefers the saved life, and leaves out what a failed backup has left after the last one.
+    let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
+    let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));
     let is_dump =
-        backups.iter().rfind(|backup| backup.id.starts_with(snapshot)).is_some_and(|it| it.method == DUMP_METHOD);
+        wanted.max_by_key(|it| (it.life == row.life, is_last_good(it))).is_some_and(|it| it.method == DUMP_METHOD);
     Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
 }
 
