@@ -312,6 +312,20 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
     assert project.inside("db", "cat /data/db") == "row"
 
 
+def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
+    for worker in WORKERS:
+        query = f"fromSrc=-&repo=nested&changes={quote('VOLUME /data/rows')}"
+        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+    volumes = {"data": {}, "inner": {}}
+    project.write({"db": service("data:/data", image="nested")}, volumes=volumes)
+    project.apply()
+    name = f"{project.name}-db"
+    wait_until("the node has reported the image", lambda: "/data/rows" in cluster.attempt("service", "scale", name, "1").stderr)
+    for mounts in (["data:/data/rows"], ["data:/data", "inner:/data/rows/inner"]):
+        project.write({"db": service(*mounts, image="nested")}, volumes=volumes)
+        expect(project.refusal(), "its files are deleted with the volume of its image", f"goatctl cp {name}.1:/data/rows")
+
+
 def test_of_several_external_volumes_a_constraint_chooses_one(cluster: Cluster, project: Project) -> None:
     for worker in ("w2", "w3"):
         cluster.docker(worker, "/volumes/create", "--json", json.dumps({"Name": "twice"}))

@@ -32,6 +32,6 @@ impl Findings {
         self.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
         let describe = |Risk { text, remedy }| if force { text } else { format!("{text}\n      {remedy}") };
         let risks: Vec<String> = self.risks.into_iter().map(describe).collect();
-        changed_mounts::accept(&risks, force, "if this is what you want, add --force; it deletes no volume")
+        changed_mounts::accept(&risks, force, "if this is what you want, add --force; it deletes no named volume")
     }
 }

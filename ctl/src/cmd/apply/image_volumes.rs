@@ -1,15 +1,17 @@
 //! Names the data that an update leaves behind in volumes that only an image declares, before any task stops. Compose passes such
 //! a volume on to the next container; GOAT and Swarm do not.
 
+use std::path::Path;
+
 use goat_core::model::image::listed_reference;
-use goat_core::model::volume::{is_scratch_path, loses_image_volume};
-use goat_core::model::{Mode, ServiceSpec};
+use goat_core::model::volume::{is_scratch_path, local_mounts, loses_image_volume};
+use goat_core::model::{Mode, Mount, ServiceSpec};
 use goat_proto::v1::Node;
 
 use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
-use crate::cmd::changed_mounts::{mount_at, source_of};
+use crate::cmd::changed_mounts::{describe, is_lasting, source_of};
 use crate::compose::plan::PlannedService;
 use crate::exit::Failure;
 
@@ -30,21 +32,14 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     for (before, after) in changes {
         let name = &before.name;
         for path in lost_paths(&nodes, before) {
-            // The user who names the volume wants its data to stay.
-            if let Some(mount) = mount_at(after, path).filter(|mount| comparison.known.lacks(mount, after)) {
-                let volume = source_of(mount, after);
-                findings.refuse(
-                    format!("{path} of {name} changes from the volume of its image to the new, empty volume {volume}"),
-                    format!(
-                        "to keep the data, run `goatctl cp {name}.1:{path} ./{volume}` while nothing writes it, and `goatctl volume \
-                         import {volume} ./{volume} --owner UID:GID --to NODE` with the user and the node of that task"
-                    ),
-                );
-            } else if let Some(mount) = mount_at(after, path).filter(|mount| mount.source.starts_with('/')) {
-                findings.refuse(
-                    format!("{path} of {name} changes from the volume of its image to the path {}", mount.source),
-                    format!("to keep the data, get it with `goatctl cp {name}.1:{path} DIR`, and put it into that path of the node"),
-                );
+            // The user who mounts something there wants the data to stay. A volume that is new to the service may have been filled.
+            let is_filled = |mount: &Mount| {
+                let was_mounted = before.mounts.iter().any(|old| source_of(old, before) == source_of(mount, after));
+                !mount.source.starts_with('/') && comparison.known.has(mount, after) && !was_mounted
+            };
+            let mut mounts = after.mounts.iter().filter(|mount| Path::new(&mount.target).starts_with(path));
+            if let Some(mount) = mounts.find(|mount| is_lasting(mount, after) && !is_filled(mount)) {
+                refuse(name, mount, after, findings);
             } else if loses_image_volume(after, path) {
                 findings.warn(format!(
                     "a new task of {name} starts without the data in {path:?}, where only its image declares a volume"
@@ -53,6 +48,26 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
         }
     }
     Ok(())
+}
+
+/// Reports a mount of the spec `after` that takes the place of files which the present task of a service has.
+fn refuse(name: &str, mount: &Mount, after: &ServiceSpec, findings: &mut Findings) {
+    let path = &mount.target;
+    let source = source_of(mount, after);
+    let remedy = if local_mounts(after).any(|local| local == mount) {
+        format!(
+            "to keep the data, run `goatctl cp {name}.1:{path} ./{source}` while nothing writes it, and `goatctl volume import \
+             {source} ./{source} --owner UID:GID --to NODE` with the user and the node of that task; if {source} exists already, \
+             use a new name there and in the file"
+        )
+    } else {
+        format!("to keep the data, get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
+    };
+    let text = format!(
+        "{path} of {name} changes to {}, and its files are deleted with the volume of its image",
+        describe(&source)
+    );
+    findings.refuse(text, remedy);
 }
 
 /// Returns the paths whose data ends with the tasks of a spec, if a node has reported its image.
