@@ -158,7 +158,7 @@ def headlines() -> str:
     worker_ms = Run.load("worker-kill").find("name", "replaced (keep)")["p50_ms"]
     rows = [
         ["leader killed, until the next accepted write (median)", value("leader killed: write gap, median")],
-        ["worker killed, until its tasks run elsewhere (median)", amount(worker_ms, "ms")],
+        ["worker killed, until its `keep` tasks run elsewhere (median)", amount(worker_ms, "ms")],
         ["container killed, until it runs again (median)", value("container killed to running again")],
         ["accepted writes of 64 clients; etcd in the same run", f"{value(writes)}; {amount(etcd, '/s')}"],
         ["memory of an idle manager", value("idle manager")],
