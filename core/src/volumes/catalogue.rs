@@ -73,10 +73,6 @@ impl Catalogue {
         // The measure of the last backup, if that is small.
         let mut larger: Option<&StoredBackup> = None;
         for other in self.0.iter().filter(|other| other.life == backup.life) {
-            // The user's word is about the data, whichever way it is saved.
-            if other.is_confirmed {
-                good = [None; 2];
-            }
             let measure = &mut good[usize::from(other.is_dump)];
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
                 (Some(own), Some(earlier)) => own.saturating_mul(SMALL_PARTS) < earlier,

@@ -149,8 +149,8 @@ fn the_retention_makes_no_good_backup_small() {
 }
 
 #[test]
-fn a_confirmation_holds_for_both_kinds() {
-    let dump = StoredBackup { is_dump: true, is_confirmed: true, ..backup("2027-01-02T03", 1) };
+fn a_confirmed_dump_leaves_the_measure_of_files() {
+    let dump = StoredBackup { is_dump: true, is_confirmed: true, ..backup("2027-01-02T03", 100) };
     let backups = [backup("2027-01-01T03", 1_000), dump, backup("2027-01-03T03", 10)];
-    assert_eq!(chosen(&backups, "", FIRST).as_deref(), Ok("2027-01-03T03"));
+    assert!(chosen(&backups, "", FIRST).is_err_and(|text| text.ends_with("choose one with --backup")));
 }

@@ -76,7 +76,8 @@ async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImport
     steps::name_completed(context, name, &services).await?;
     if backup::stored(&context.client, name).await?.is_some_and(|row| !row.life.is_empty()) {
         print_stderr(&format!(
-            "warning: the backups of {name} pause after an import; check the data, and run `goatctl volume backup {name} --confirm`"
+            "warning: the backups of {name} pause after an import; if this data is to stay, run `goatctl volume backup {name} --confirm`; \
+             if you have emptied the volume for a restore, go on with that instead"
         ));
     }
     transfer::finish(context, started, flags).await
