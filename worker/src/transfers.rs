@@ -17,6 +17,7 @@ mod job;
 mod load;
 mod output;
 mod pauses;
+mod read_back;
 mod receive;
 mod restic;
 mod restore;

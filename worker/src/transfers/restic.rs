@@ -80,6 +80,12 @@ pub(crate) fn check_version(output: &str) -> Result<(), String> {
     }
 }
 
+/// Adds the remedy to the error of a command that has read all backups.
+fn with_remedy(error: Error) -> Error {
+    let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
+    if error.is_permanent { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
+}
+
 /// Ends the processes that were interrupted, and removes their locks. Never returns while the machine exists.
 pub(super) async fn end_abandoned(machine: &Machine, mut abandoned: mpsc::Receiver<Abandoned>) {
     while let Some(mut process) = abandoned.recv().await {
@@ -95,6 +101,10 @@ pub(super) async fn end_abandoned(machine: &Machine, mut abandoned: mpsc::Receiv
 impl<'a> Restic<'a> {
     pub const fn new(machine: &'a Machine, environment: &'a [String]) -> Self {
         Self { machine, environment }
+    }
+
+    pub fn store(&self) -> &str {
+        repository_in(self.environment)
     }
 
     fn start(&self, arguments: &[&str], dir: &Path) -> Result<Process, Error> {
@@ -164,7 +174,7 @@ impl<'a> Restic<'a> {
 
     /// Refuses a directory that has lost only its file `config`. Before 0.17, restic would give it a second master key.
     async fn check_has_no_keys(&self) -> Result<(), Error> {
-        let store = repository_in(self.environment).to_owned();
+        let store = self.store().to_owned();
         blocking(move || {
             let keys = Path::new(&store).join("keys");
             if keys.is_absolute() && keys.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
@@ -257,9 +267,14 @@ impl<'a> Restic<'a> {
         let mut process = self.start(&["--no-lock", "check", &part], Path::new("/"))?;
         let ended = process.follow(LONG_TIMEOUT, |_| false).await;
         match process.damaged_pack() {
-            None => ended.map(|()| None),
+            None => ended.map(|()| None).map_err(with_remedy),
             found => Ok(found),
         }
+    }
+
+    /// Whether the store has a file of data whose id begins like this.
+    pub async fn has_pack(&self, id: &str) -> Result<bool, Error> {
+        Ok(self.run(&["--no-lock", "list", "packs"], LIST_TIMEOUT).await?.contains(id))
     }
 
     /// Deletes a backup that must not be restored.
@@ -271,13 +286,7 @@ impl<'a> Restic<'a> {
     pub async fn prune(&self, snapshots: &[&str]) -> Result<(), Error> {
         let arguments = [&["forget", "--prune", "--quiet"], snapshots].concat();
         // restic forgets first, and only then finds that the backups which stay lack data.
-        match self.run_locking(&[&arguments[..], &["--dry-run"]].concat(), LONG_TIMEOUT).await {
-            Err(error) if error.is_permanent => {
-                let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
-                return Err(Error::permanent(format!("{remedy}; {}", error.text)));
-            }
-            tried => tried?,
-        };
+        self.run_locking(&[&arguments[..], &["--dry-run"]].concat(), LONG_TIMEOUT).await.map_err(with_remedy)?;
         self.run_locking(&arguments, LONG_TIMEOUT).await.map(drop)
     }
 }

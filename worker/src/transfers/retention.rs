@@ -5,6 +5,7 @@ use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
 
 use super::job::{Error, Job};
+use super::read_back;
 use super::restic::Restic;
 use super::restic::process::is_locked;
 use super::restic::snapshot::{Snapshot, catalogue};
@@ -46,28 +47,11 @@ pub(super) async fn run(
         return Ok(());
     }
     expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
-    check_contents(job, restic).await?;
+    read_back::check(job, restic, order.is_confirmed).await?;
     job.note("deleting old backups");
     match restic.prune(&expired).await {
         Err(error) if is_locked(&error) => postpone(job, &error.text),
         pruned => pruned?,
-    }
-    Ok(())
-}
-
-/// Refuses a store with damaged data. Each new backup may refer to that, so an old one may be the last that can be restored.
-async fn check_contents(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
-    job.note("reading the store back");
-    match restic.damaged_pack().await {
-        Ok(None) => {}
-        Ok(Some(id)) => {
-            return Err(Error::permanent(format!(
-                "the file data/{id:.2}/{id} of the store is damaged, so the new backup may be, too; move that file out of the \
-                 store, run `restic -r STORE rebuild-index`, and repeat the backup"
-            )));
-        }
-        // Without a lock, another program's work looks like damage. The deletion itself refuses backups that lack data.
-        Err(error) => job.warn(&format!("the store could not be read back: {}", error.text)),
     }
     Ok(())
 }
