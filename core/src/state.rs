@@ -482,6 +482,7 @@ impl State {
         };
         runs::follow_command(&mut apply, command, &outcome);
         volumes::transfers::follow_command(&mut apply);
+        namespaces::follow_command(&mut apply);
         if let Some(request) = command.request {
             requests::cache_response(&mut apply, request, outcome.clone());
         }

@@ -376,3 +376,17 @@ def test_a_global_service_does_not_leave_the_node_with_its_data(project: Project
     project.apply()
     write("w2")
     expect(project.refusal(), f"starts without the data of {project.name}_data")
+
+
+def test_a_follower_stops_cleanly_with_its_owner_and_returns(cluster: Cluster, project: Project) -> None:
+    slow = "trap 'sleep 1; exit' TERM; while sleep 0.1; do :; done"
+    script = "trap 'echo flushed >>/data/log; exit' TERM; echo started >>/data/log; while sleep 0.1; do :; done"
+    follower = service("data:/data", script=script, network_mode="service:vpn", restart="no")
+    project.write({"vpn": service(script=slow), "db": follower}, volumes={"data": {}})
+    project.apply()
+    log = cluster.files(f"{project.name}_data") / "log"
+    wait_until("db has started", log.exists)
+    cluster.goatctl("service", "restart", f"{project.name}-vpn", "--monitor", "0")
+    wait_until("db runs again", lambda: log.read_text().count("started") > 1 and cluster.running(f"{project.name}-db"))
+    assert log.read_text().split() == ["started", "flushed", "started"]
+    assert project.inside("db", "readlink /proc/self/ns/net") == project.inside("vpn", "readlink /proc/self/ns/net")

@@ -57,7 +57,9 @@ pub(super) async fn join_owners(
             continue;
         }
         let wanted = vec![labels::node_filter(runtime.node), labels::service_filter(service)];
-        let Some(owner) = list_containers(runtime, wanted, false).await?.into_iter().find_map(|owner| owner.id) else {
+        let running = list_containers(runtime, wanted, false).await?;
+        let is_staying = |id: &String| !runtime.stop_signalled.lock().contains(id);
+        let Some(owner) = running.into_iter().filter_map(|owner| owner.id).find(is_staying) else {
             return Err(Error::Unreachable {
                 problem: format!("no task of {service}, whose namespace this one joins, runs here"),
             });
@@ -90,7 +92,12 @@ pub(crate) async fn check_owners(runtime: &DockerRuntime, request: &StartRequest
     let inspected = with_timeout(timeouts::INSPECT, runtime.client()?.inspect_container(id, None)).await;
     let labels =
         inspected.map_err(DockerError::into_start_error)?.config.and_then(|config| config.labels).unwrap_or_default();
-    if has_lost_an_owner(runtime, labels.get(OWNERS)).await? { Err(Error::ContainerMissing) } else { Ok(()) }
+    let is_stopping = |owners: &String| owners.split(' ').any(|id| runtime.stop_signalled.lock().contains(id));
+    if labels.get(OWNERS).is_some_and(is_stopping) || has_lost_an_owner(runtime, labels.get(OWNERS)).await? {
+        Err(Error::ContainerMissing)
+    } else {
+        Ok(())
+    }
 }
 
 /// Kills the followers of ended owners. Never returns.
