@@ -156,6 +156,11 @@ pub fn is_volume_name(text: &str) -> bool {
         && text.chars().all(inner)
 }
 
+/// Whether Docker has chosen this name of a volume.
+pub fn is_anonymous_name(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Whether the mount is a volume without a name.
 pub fn is_anonymous(mount: &Mount) -> bool {
     mount.source.is_empty() && mount.volume.is_some()

@@ -294,7 +294,7 @@ pub fn endangered_image_volumes(state: &State, row: &Transfer) -> BTreeSet<Strin
         return BTreeSet::new();
     }
     let mut paths = BTreeSet::new();
-    for task in state.tasks_mounting(&row.volumes) {
+    for task in state.tasks_stopped_by(row) {
         let mounts = state.spec_of(task).into_iter().flat_map(|spec| &spec.mounts);
         let targets: Vec<&str> = mounts.map(|mount| mount.target.as_str()).collect();
         let is_below_mount = |path: &str| targets.iter().any(|target| Path::new(path).starts_with(target));

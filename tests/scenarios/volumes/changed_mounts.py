@@ -293,10 +293,28 @@ def test_a_drain_in_a_script_warns_and_goes_on(cluster: Cluster) -> None:
     assert not cluster.running("pg")
 
 
-def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Cluster, project: Project, directory: Path) -> None:
+def add_image_with_volume(cluster: Cluster, name: str, path: str) -> None:
     for worker in WORKERS:
-        query = f"fromSrc=-&repo=declaring&changes={quote('VOLUME /data')}"
+        query = f"fromSrc=-&repo={name}&changes={quote(f'VOLUME {path}')}"
         cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+
+
+def test_a_move_drops_no_files_of_a_task_that_only_shares_a_namespace(cluster: Cluster, project: Project) -> None:
+    add_image_with_volume(cluster, "cache", "/data")
+    project.write({"app": service("data:/data"), "cache": service(image="cache", network_mode="service:app")}, volumes={"data": {}})
+    project.apply()
+    name = f"{project.name}-cache"
+    wait_until("the node has reported the image", lambda: "/data" in cluster.attempt("service", "scale", name, "1").stderr)
+    for key in ("app", "cache"):
+        project.inside(key, "touch /data/rows")
+    move = ["volume", "move", f"{project.name}_data", "--all", "--monitor", "0"]
+    expect(cluster.refusal(*move), 'keeps files in "/data"')
+    project.inside("cache", "rm /data/rows")
+    cluster.goatctl(*move)
+
+
+def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Cluster, project: Project, directory: Path) -> None:
+    add_image_with_volume(cluster, "declaring", "/data")
     project.write({"db": service(image="declaring")})
     project.apply()
     name = f"{project.name}-db"
@@ -313,9 +331,7 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
 
 
 def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
-    for worker in WORKERS:
-        query = f"fromSrc=-&repo=nested&changes={quote('VOLUME /data/rows')}"
-        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+    add_image_with_volume(cluster, "nested", "/data/rows")
     volumes = {"data": {}, "inner": {}}
     project.write({"db": service("data:/data", image="nested")}, volumes=volumes)
     project.apply()

@@ -69,6 +69,9 @@ pub trait VolumeData: Send + Sync {
     /// Pins are not among them.
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error>;
 
+    /// Returns the running containers of this node's tasks, whichever volumes they have. None counts as a writer.
+    async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error>;
+
     /// Pauses a task's container, or lets it continue. Succeeds if it does not run.
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error>;
 

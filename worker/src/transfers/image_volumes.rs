@@ -5,21 +5,28 @@ use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
-use goat_core::model::volume::is_scratch_path;
+use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
 use goat_proto::v1::TransferOrder;
 
 use super::file_search;
 use super::job::{Error, Machine, blocking};
 use crate::runtime::{ObservedState, VolumeUser};
 
-/// Fails if a container with the volume has written a file at one of the order's paths.
+/// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
     let paths: Vec<&String> = order.image_volumes.iter().filter(|path| !is_scratch_path(path)).collect();
     if paths.is_empty() {
         return Ok(());
     }
-    for user in machine.volumes().users_of(name).await? {
-        for (target, volume) in user.volumes.iter().filter(|(target, _)| paths.contains(target)) {
+    let is_affected = |user: &VolumeUser| {
+        user.volumes.values().any(|volume| volume == name)
+            || user.task.is_some_and(|id| order.stopped_tasks.contains(&id.to_string()))
+    };
+    for user in machine.volumes().task_containers().await?.into_iter().filter(is_affected) {
+        // Another of the tasks may have a named volume at the same path.
+        for (target, volume) in
+            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(volume))
+        {
             let (_, dir) = machine.volume(volume).await?;
             let created_at_s = user.created_at_s;
             let started_at_ms = started_at_ms(machine, &user).await?;

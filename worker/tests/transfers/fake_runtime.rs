@@ -104,6 +104,10 @@ impl VolumeData for FakeRuntime {
         Ok(self.users.lock().clone())
     }
 
+    async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error> {
+        Ok(Vec::new())
+    }
+
     async fn set_paused(&self, _: TaskId, _: &str, _: bool) -> Result<(), Error> {
         no_tasks()
     }

@@ -161,6 +161,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "phase",
             "problem",
             "spared_volumes",
+            "stopped_tasks",
             "task_id",
             "volumes",
         ],

@@ -8,6 +8,7 @@ use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{inspect, labels};
 use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, pins, volume_records, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
@@ -31,6 +32,24 @@ async fn create(
     labels.insert(labels::NODE.into(), runtime.node.to_string());
     let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), driver_opts, ..Default::default() };
     with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
+}
+
+/// `name` is the volume of which it may be a writer.
+fn user(runtime: &DockerRuntime, container: ContainerSummary, name: Option<&str>) -> VolumeUser {
+    let own = container.labels.filter(|labels| labels::read_node(labels) == Some(runtime.node));
+    let mounts = container.mounts.unwrap_or_default();
+    let names = container.names.unwrap_or_default();
+    VolumeUser {
+        container_id: container.id.unwrap_or_default(),
+        name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
+        task: own.as_ref().and_then(labels::read_task),
+        can_write: mounts
+            .iter()
+            .any(|mount| name.is_some() && mount.name.as_deref() == name && mount.rw != Some(false)),
+        is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
+        created_at_s: container.created.unwrap_or(0),
+        volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
+    }
 }
 
 #[async_trait::async_trait]
@@ -89,26 +108,17 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
-        let user = |container: ContainerSummary| {
-            let own = container.labels.filter(|labels| labels::read_node(labels) == Some(self.node));
-            let mounts = container.mounts.unwrap_or_default();
-            let names = container.names.unwrap_or_default();
-            VolumeUser {
-                container_id: container.id.unwrap_or_default(),
-                name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
-                task: own.as_ref().and_then(labels::read_task),
-                can_write: mounts.iter().any(|mount| mount.name.as_deref() == Some(name) && mount.rw != Some(false)),
-                is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
-                created_at_s: container.created.unwrap_or(0),
-                volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
-            }
-        };
         let mut listed = volumes::containers_with(self, name, &["running", "paused", "restarting"]).await?;
         let ended = inspect::ended_among(self, &listed).await?;
         listed.retain(|container| {
             pins::transfer_of(container).is_none() && container.id.as_ref().is_none_or(|id| !ended.contains(id))
         });
-        Ok(listed.into_iter().map(user).collect())
+        Ok(listed.into_iter().map(|container| user(self, container, Some(name))).collect())
+    }
+
+    async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error> {
+        let listed = list_containers(self, vec![labels::node_filter(self.node)], false).await?;
+        Ok(listed.into_iter().map(|container| user(self, container, None)).collect())
     }
 
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error> {

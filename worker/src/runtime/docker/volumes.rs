@@ -241,9 +241,8 @@ async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
 
 /// Whether a volume may be a named one with data on this machine.
 fn is_reported(found: &Volume) -> bool {
-    let is_anonymous = found.name.len() == 64 && found.name.bytes().all(|byte| byte.is_ascii_hexdigit());
     found.driver == "local"
-        && !is_anonymous
+        && !volume::is_anonymous_name(&found.name)
         && !found.labels.contains_key(labels::TASK)
         && !found.labels.contains_key(labels::STAGING)
         && volume::is_volume_name(&found.name)

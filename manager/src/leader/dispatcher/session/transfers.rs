@@ -148,6 +148,10 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         image_volumes: endangered_image_volumes(&group.view().read(), row).into_iter().collect(),
         ..v1::TransferOrder::default()
     };
+    if !order.image_volumes.is_empty() && row.work.stops_tasks() {
+        order.stopped_tasks =
+            group.view().read().tasks_stopped_by(row).iter().map(|task| task.id.to_string()).collect();
+    }
     if row.node != node {
         order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string() }));
     } else if let Err(status) = add_work(group, row, &mut order) {
