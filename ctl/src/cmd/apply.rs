@@ -152,7 +152,8 @@ async fn make_plan(
     let planned = plan(&stack, current, args.prune, new_id);
     let mut planned = planned.map_err(|problem| Failure::failed(problem).with_hint(hint))?;
     if !args.wait.wait.detach {
-        writers::follow_earlier_writers(&mut planned, current);
+        let steps = renames::put_steps_first(&mut planned, current);
+        writers::follow_earlier_writers(&mut planned, current, &steps);
         renames::delay_removals(&mut planned, current);
     }
     Ok(planned)

@@ -78,6 +78,23 @@ def test_a_renamed_service_runs_on_if_the_migration_of_its_new_name_fails(projec
     assert writers_in_turn(project, "app") == ["web", "app"]
 
 
+def test_a_renamed_service_runs_on_if_its_step_fails(cluster: Cluster, project: Project) -> None:
+    def write(key: str, step: str) -> None:
+        project.write({key: writer(key, "data:/data") | {"pre_start": [{"command": [step]}]}}, volumes={"data": {}})
+
+    write("web", "true")
+    project.apply()
+    write("app", "false")
+    expect(project.refusal("--prune"), "not applied")
+    assert writers_in_turn(project, "web") == ["web"]
+    write("app", "true")
+    project.apply("--prune")
+    assert writers_in_turn(project, "app") == ["web", "app"]
+    cluster.goatctl("service", "scale", f"{project.name}-app", 0)
+    write("site", "true")
+    expect(project.apply("--prune", "--dry-run"), "the replicas change from 0")
+
+
 def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -> None:
     # The volume `home` keeps both services on one node.
     volumes: dict[str, object] = {"data": {}, "home": {}}

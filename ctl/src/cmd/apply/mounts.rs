@@ -33,6 +33,14 @@ impl Comparison<'_> {
                 self.warn_about_new_volumes(spec, findings);
                 continue;
             };
+            if before.name != spec.name && before.replicas() != spec.replicas() && has_same_program(before, spec) {
+                let (old, new) = (&before.name, &spec.name);
+                findings.warn(format!(
+                    "the replicas change from {} of {old} to {} of {new}",
+                    before.replicas(),
+                    spec.replicas()
+                ));
+            }
             for change in changed_mounts::compare(before, spec, self.known) {
                 if reported.insert((change.old.target.clone(), change.old.source.clone())) {
                     self.add_change(&change, findings);

@@ -2,11 +2,30 @@
 
 use std::collections::BTreeSet;
 
+use goat_core::model::volume::path_mounts;
 use goat_core::model::{Route, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::mounts::has_same_program;
+use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
+
+/// Makes the steps of a renamed service its conditions, and returns them. As in an update, they run next to its old tasks.
+pub(super) fn put_steps_first(planned: &mut [PlannedService], current: &[CurrentService]) -> BTreeSet<String> {
+    let removals = planned.iter().filter(|service| service.effect == Effect::Removed);
+    let removed: Vec<&ServiceSpec> = removals.filter_map(|service| current_spec(current, &service.name)).collect();
+    // A step finds the node with the data of a path only once the old service is removed.
+    let is_heir =
+        |new: &ServiceSpec| path_mounts(new).next().is_none() && removed.iter().any(|old| has_same_program(old, new));
+    let mut steps = BTreeSet::new();
+    for heir in planned.iter_mut().filter(|it| it.effect == Effect::Created && it.new_spec().is_some_and(is_heir)) {
+        for step in heir.after.clone() {
+            heir.depend_on(&step, DependencyCondition::Completed);
+            steps.insert(step);
+        }
+    }
+    steps
+}
 
 /// Gives each removal the conditions of the new services with its program.
 pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentService]) {

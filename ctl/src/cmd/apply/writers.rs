@@ -1,5 +1,7 @@
 //! Refuses a stack that would give data two writers, before anything is changed.
 
+use std::collections::BTreeSet;
+
 use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
 use goat_core::model::volume::exclusive_mounts;
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec};
@@ -109,7 +111,12 @@ struct ReleasedData {
 }
 
 /// Lets a service give up its data before another one gets it. A node only waits for its own tasks that are stopping already.
-pub(super) fn follow_earlier_writers(planned: &mut [PlannedService], current: &[CurrentService]) {
+/// `steps` do not wait.
+pub(super) fn follow_earlier_writers(
+    planned: &mut [PlannedService],
+    current: &[CurrentService],
+    steps: &BTreeSet<String>,
+) {
     let mut released = Vec::new();
     // A service with dependencies might wait for the one that would wait for it.
     for service in planned.iter().filter(|service| service.change.is_some() && !service.has_dependencies()) {
@@ -121,7 +128,7 @@ pub(super) fn follow_earlier_writers(planned: &mut [PlannedService], current: &[
             }
         }
     }
-    for service in planned {
+    for service in planned.iter_mut().filter(|service| !steps.contains(&service.name)) {
         let Some(spec) = service.new_spec().cloned() else { continue };
         let before = current_spec(current, &spec.name);
         // Two services that exchange their data must not wait for each other.
