@@ -83,7 +83,11 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
     if !args.dry_run && builds.names().next().is_some() {
         builds.run(context, &mut stack, is_quiet).await?;
-        planned = make_plan(&stack, &current_services(context).await?, &args, &mut resolver).await?;
+        let current = current_services(context).await?;
+        planned = make_plan(&stack, &current, &args, &mut resolver).await?;
+        // The images have changed, and other clients may have changed services meanwhile.
+        check_data(context, &stack, &planned, &current, &additions.volumes, &mut findings).await?;
+        findings.report(args.force)?;
     }
     if !is_quiet && !context.out.is_json() {
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
@@ -102,10 +106,22 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
             return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
         }
         // Services that are applied already are unchanged now.
-        remaining = make_plan(&stack, &current_services(context).await?, &args, &mut resolver).await?;
+        let current = current_services(context).await?;
+        remaining = make_plan(&stack, &current, &args, &mut resolver).await?;
+        check_data(context, &stack, &remaining, &current, &additions.volumes, &mut findings).await?;
+        findings.report(args.force).map_err(|refusal| after_conflict(refusal, &applied))?;
     }
     let hint = format!("{} services were changed; repeat the command", applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
+}
+
+/// Corrects a refusal that has come in the middle of a rollout.
+fn after_conflict(refusal: Failure, applied: &BTreeSet<String>) -> Failure {
+    if applied.is_empty() {
+        return refusal;
+    }
+    Failure::failed("another client has changed the stack, so that the remaining changes put data at stake")
+        .with_hint(format!("{} services were changed; repeat the command to see the risks", applied.len()))
 }
 
 /// Adds the risks of a plan to data: mounts that get other data, and data that gets a second writer.
