@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import signal
 import os
 import shutil
 import subprocess
@@ -13,7 +14,7 @@ import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, environment_with, expect
 from support.projects import Project, project_cluster, service
-from support.waiting import wait_until
+from support.waiting import TIMEOUT_SECONDS, wait_until
 
 pytestmark = pytest.mark.docker
 
@@ -423,3 +424,13 @@ def test_a_follower_stops_cleanly_with_its_owner_and_returns(cluster: Cluster, p
     wait_until("db runs again", lambda: log.read_text().count("started") > 1 and cluster.running(f"{project.name}-db"))
     assert log.read_text().split() == ["started", "flushed", "started"]
     assert project.inside("db", "readlink /proc/self/ns/net") == project.inside("vpn", "readlink /proc/self/ns/net")
+
+
+def test_an_apply_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster, project: Project) -> None:
+    project.write({"db": service(healthcheck={"test": ["CMD", "false"], "start_period": "10m"})})
+    log = project.directory / "log"
+    with cluster.in_background(*project.words(), log=log) as waiting:
+        wait_until("apply waits", lambda: "0 of 1 running" in log.read_text())
+        waiting.send_signal(signal.SIGINT)
+        assert waiting.wait(TIMEOUT_SECONDS) == 1
+    expect(log.read_text(), "interrupted before the result was known")

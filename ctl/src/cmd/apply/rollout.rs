@@ -67,7 +67,8 @@ pub(super) async fn roll_out(
             print_stderr(&format!("not applied, since they depend on these services: {}", names(&waiting)));
         }
         match result? {
-            WaitOutcome::Detached if waiting.is_empty() => return Ok(true),
+            WaitOutcome::Detached if flags.wait.detach => return Ok(true),
+            WaitOutcome::Detached if waiting.is_empty() => return Err(interrupted()),
             WaitOutcome::Detached => {
                 return Err(Failure::failed("interrupted before all changes were made").with_hint("repeat the command"));
             }
@@ -93,7 +94,15 @@ async fn judge_unchanged<'a>(
     conditions.extend(steps_of(unchanged.iter().copied(), planned));
     conditions.extend(unchanged.into_iter().map(|service| (service, DependencyCondition::Running)));
     let unmet = unmet_conditions(context, conditions, met, flags).await?;
-    wait_for_conditions(context, &unmet, flags).await.map(drop)
+    match wait_for_conditions(context, &unmet, flags).await? {
+        WaitOutcome::Reached => Ok(()),
+        WaitOutcome::Detached => Err(interrupted()),
+    }
+}
+
+fn interrupted() -> Failure {
+    Failure::failed("interrupted before the result was known")
+        .with_hint("the changes go on; repeat the command to wait for them")
 }
 
 fn names(services: &[PlannedService]) -> String {
@@ -236,7 +245,7 @@ async fn wait_for_all(
         };
         match outcome {
             Ok(WaitOutcome::Reached) => {}
-            Ok(WaitOutcome::Detached) => return Ok(WaitOutcome::Detached),
+            Ok(WaitOutcome::Detached) => return fail_with_last(failures).map(|()| WaitOutcome::Detached),
             Err(failure) => failures.push(failure),
         }
     }
