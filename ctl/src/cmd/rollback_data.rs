@@ -2,12 +2,12 @@
 
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::ServiceSpec;
-use goat_core::model::volume::{binding_mounts, lasting_mounts, may_be_named};
+use goat_core::model::volume::{binding_mounts, exclusive_mounts, lasting_mounts, may_be_named};
 use goat_core::state::can_keep_tasks;
 use goat_proto::v1::{ListRevisionsRequest, Volume};
 use tonic::Code;
 
-use super::changed_mounts::{self, KnownData, mount_at, source_of};
+use super::changed_mounts::{self, KnownData, describe, mount_at, source_of, writer_of};
 use crate::client::{Client, Control};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::{name_of, spec_of};
@@ -32,7 +32,7 @@ async fn revisions_of(client: &Client, reference: &str) -> Result<Vec<Revision>,
     listed.map(|it| Ok(Revision { number: it.number, spec: spec_of(it.spec.as_ref())?, state: it.state })).collect()
 }
 
-/// Fails if the rollback gives a mount other data or none, unless the user accepts that with `force`.
+/// Fails if the rollback gives a mount other data, none or a second writer, unless the user accepts that with `force`.
 pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: bool) -> Result<(), Failure> {
     let revisions = revisions_of(client, reference).await?;
     let Some((current, earlier)) = revisions.split_last() else { return Ok(()) };
@@ -54,6 +54,14 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
         }
     }
 
+    for text in second_writers(client, &current.spec, &target.spec).await? {
+        if current.is_completed() {
+            risks.push(text);
+        } else {
+            print_stderr(&format!("warning: {text}"));
+        }
+    }
+
     // A volume of the earlier revision may have been removed since.
     for mount in binding_mounts(&target.spec).filter(|mount| known.lacks(mount, &target.spec)) {
         let source = source_of(mount, &target.spec);
@@ -68,6 +76,22 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
     let hint =
         format!("if this is what you want, run `goatctl service rollback {name} --to {} --force`", target.number);
     changed_mounts::accept(&risks, force, &hint)
+}
+
+/// Names the data that the target would write again next to another server, which may have taken it over.
+async fn second_writers(client: &Client, now: &ServiceSpec, target: &ServiceSpec) -> Result<Vec<String>, Failure> {
+    let sources = exclusive_mounts(target).map(|mount| source_of(mount, target));
+    let regained: Vec<String> = sources.filter(|source| writer_of(now, source).is_none()).collect();
+    let mut found = Vec::new();
+    for service in client.list_services(None).await?.services.iter().filter(|it| !it.removed && it.replicas_desired > 0)
+    {
+        let other = spec_of(service.spec.as_ref())?;
+        if other.job.is_none() && !target.placement.after.contains(&other.name) {
+            let shared = regained.iter().filter(|source| writer_of(&other, source).is_some());
+            found.extend(shared.map(|it| format!("{} and {} would both write {}", now.name, other.name, describe(it))));
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the revision that the managers will restore.

@@ -104,6 +104,8 @@ def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -
     project.write({"db": service("home:/home:ro"), "next": writer("next", "data:/data", "home:/home:ro")}, volumes=volumes)
     project.apply("--force")
     assert writers_in_turn(project, "next") == ["db", "next"]
+    rollback = ["service", "rollback", f"{project.name}-db"]
+    expect(project.cluster.refusal(*rollback), f"would both write the volume {project.name}_data")
 
 
 def test_a_renamed_stack_writes_only_after_the_old_one(cluster: Cluster, project: Project) -> None:
