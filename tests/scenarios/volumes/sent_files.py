@@ -428,3 +428,24 @@ def test_a_fresh_checkout_is_refused_although_it_was_deployed_once(project: Proj
     page.unlink()
     expect(project.refusal(), "its source is missing or empty here")
     assert project.inside("web", "cat /www/index.html") == "page"
+
+
+def test_a_step_gets_the_files_of_a_revert(project: Project) -> None:
+    project.define(web=service("./src:/src", pre_start=[step("cp /src/code /src/built")]))
+    for code in "121":
+        project.write("src/code", code)
+        project.apply()
+        assert project.inside("web", "cat /src/code /src/built") == code * 2
+
+
+@pytest.mark.parametrize("mount", ["./site/public:/www", "./site/public:/www:ro"])
+def test_a_server_gets_the_files_of_its_builder_unless_that_fails(project: Project, mount: str) -> None:
+    built = {"builder": {"condition": "service_completed_successfully"}}
+    project.define(builder=service("./site:/site", script="grep -v bad /site/public/index"), web=service(mount, depends_on=built))
+    for page in ("first", "second"):
+        project.write("site/public/index", page)
+        project.apply()
+        assert project.inside("web", "cat /www/index") == page
+    project.write("site/public/index", "bad")
+    project.refusal()
+    assert project.inside("web", "cat /www/index") == "second"

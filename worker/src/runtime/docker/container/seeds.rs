@@ -6,7 +6,8 @@
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
-//! | another task that runs once ends, next to a service that writes the volume | the same |
+//! | another task that runs once ends, next to a service that merges for itself | the same |
+//! | such a task fails, next to any other service | the same |
 //! | a task starts after a merge that was interrupted | that merge is undone first |
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
@@ -134,7 +135,9 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
 /// Merges the files that the task's slot has not had before.
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
-    let runs_once = request.is_job || request.spec.restart.condition == RestartCondition::No;
+    let spec = &request.spec;
+    let is_server = spec.health.is_some() || spec.published_ports().next().is_some();
+    let runs_once = request.is_job || (spec.restart.condition == RestartCondition::No && !is_server);
     if runs_once && let Some(first) = targets.first() {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
         let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
@@ -168,10 +171,16 @@ async fn fill_one(
     }
 
     // A task that runs once only borrows the directory from a service that goes on with its own revision.
-    let writers: Vec<&User> = users.iter().filter(|user| user.is_started && user.can_write).collect();
-    let has_other_service = writers.iter().any(|user| user.meta.service != own.service);
-    let is_loan = runs_once && (owner_of_step(&own.service).is_some() || has_other_service);
-    directory.merge(seed, directory::Occasion { task: own.task, is_loan, has_writers: !writers.is_empty() }).await
+    let others = || users.iter().filter(|user| user.is_started && user.meta.service != own.service);
+    let is_followed = owner_of_step(&own.service).is_some()
+        || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
+    let occasion = directory::Occasion {
+        task: own.task,
+        is_loan: runs_once && (is_followed || others().next().is_some()),
+        is_last: !is_followed,
+        has_writers: users.iter().any(|user| user.is_started && user.can_write),
+    };
+    directory.merge(seed, occasion).await
 }
 
 /// Ends the loans of a task that has ended in this state.
@@ -204,6 +213,10 @@ async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState)
         return directory.commit().await;
     }
     // The service merges for itself, and its update may fail or have been rolled back. But it needs what a borrower has done to the files.
-    let is_undone = state != TaskState::Complete || !directory.has_changed_since_merge().await?;
+    let is_undone = if directory.is_last_merge() {
+        state == TaskState::Failed
+    } else {
+        state != TaskState::Complete || !directory.has_changed_since_merge().await?
+    };
     if is_undone { directory.undo(own.task).await } else { directory.commit().await }
 }

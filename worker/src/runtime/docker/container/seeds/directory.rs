@@ -32,6 +32,8 @@ pub(super) struct Occasion {
     pub task: TaskId,
     /// Whether the merge stays open while the task runs.
     pub is_loan: bool,
+    /// See [`OpenMerge::is_last`].
+    pub is_last: bool,
     /// Whether other tasks are writing the volume.
     pub has_writers: bool,
 }
@@ -58,6 +60,14 @@ impl<'a> Directory<'a> {
     /// Returns the tasks that need an open merge; `None` if no merge is open.
     pub(super) fn borrowers(&self) -> Option<&[TaskId]> {
         self.open_merge().map(|open| &open.borrowers[..])
+    }
+
+    pub(super) fn is_last_merge(&self) -> bool {
+        self.open_merge().is_some_and(|open| open.is_last)
+    }
+
+    pub(super) fn is_merged_by(&self, service: &str) -> bool {
+        self.list.as_ref().is_none_or(|list| list.is_merged_by(service))
     }
 
     pub(super) fn has_files_of(&self, service: &str) -> bool {
@@ -107,6 +117,7 @@ impl<'a> Directory<'a> {
             written: nodes_of(&plan.written),
             added: plan.outcome.added.clone(),
             previous,
+            is_last: occasion.is_last,
         };
         let begun = self.list_with(Some(open.clone()));
         let below_root =
@@ -180,8 +191,15 @@ impl<'a> Directory<'a> {
         };
         let mut wanted = volume_access::parse(&archive.data, Path::new(""), true).entries;
         wanted.sort_by(|a, b| a.path.cmp(&b.path));
+        let mut written = open.written.clone();
+        // A file that only gets another mode is written again, so an interruption may have cut it short.
+        if open.borrowers.is_empty() {
+            let saved = nodes_of(&wanted);
+            written
+                .retain(|path, node| node.hash.is_none() || !saved.get(path).is_some_and(|it| it.has_content_of(node)));
+        }
         let merge = Merge {
-            sent: Some(&open.written),
+            sent: Some(&written),
             wanted: &wanted,
             intent: Intent::Owners,
             is_rollback: true,

@@ -228,6 +228,9 @@ pub(super) struct OpenMerge {
     pub added: Vec<PathBuf>,
     /// `None` if the volume had no list.
     pub previous: Option<Box<List>>,
+    /// Whether no running service merges for itself, so that only a failure takes the files back.
+    #[serde(default)]
+    pub is_last: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -284,18 +287,28 @@ impl List {
     /// Whether the seed's slot has started with these files before, and with no others since.
     pub(super) fn is_restart(&self, seed: &Seed) -> bool {
         if let Some(last) = self.last_of_slot(seed) {
-            return *last == seed.revision;
+            // A loan that was undone has left no trace in its slot, so the managers know better.
+            return *last == seed.revision && (!seed.is_update || self.revision == seed.revision);
         }
         // An agent of format 13 has recorded no slots.
         let mut revisions = self.history.iter().map(|merge| &merge.from).chain([&self.revision]);
         seed.intent == Intent::Contents && revisions.any(|revision| revision.name.is_none() && seed.is(revision))
     }
 
+    fn slots_of(&self, service: &str) -> impl Iterator<Item = &Slot> {
+        let is_own = move |name: &str| name.rsplit_once('.').is_some_and(|(name, _)| name == service);
+        self.slots.iter().filter(move |(name, _)| is_own(name)).map(|(_, slot)| slot)
+    }
+
+    /// Whether a service brings files into this directory. In doubt it does: an agent of format 13 has recorded no slots.
+    pub(super) fn is_merged_by(&self, service: &str) -> bool {
+        self.slots.is_empty() || self.slots_of(service).next().is_some()
+    }
+
     /// Whether all slots of a service have last started with the files of the last merge.
     pub(super) fn has_files_of(&self, service: &str) -> bool {
-        let is_own = |name: &str| name.rsplit_once('.').is_some_and(|(name, _)| name == service);
-        let mut own = self.slots.iter().filter(|(name, _)| is_own(name)).peekable();
-        own.peek().is_some() && own.all(|(_, slot)| slot.revision == self.revision)
+        let mut own = self.slots_of(service).peekable();
+        own.peek().is_some() && own.all(|slot| slot.revision == self.revision)
     }
 
     /// Returns the place in the history to which the seed's slot goes back, if it does.
