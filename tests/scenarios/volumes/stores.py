@@ -15,12 +15,15 @@ from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
 
+# While the cluster runs, the first restic in PATH is the one with the hook. A hook that called it would never end.
+REAL_RESTIC = shutil.which("restic")
+
 
 @pytest.fixture(scope="module")
 def hook() -> Iterator[Path]:
     """A script that runs in the shell that becomes a node's restic, if it exists."""
     with temporary_directory() as path:
-        (path / "restic").write_text(f'#!/bin/sh\n[ ! -e {path}/hook ] || . {path}/hook\nexec {shutil.which("restic")} "$@"\n')
+        (path / "restic").write_text(f'#!/bin/sh\n[ ! -e {path}/hook ] || . {path}/hook\nexec {REAL_RESTIC} "$@"\n')
         (path / "restic").chmod(0o755)
         yield path / "hook"
 
@@ -87,7 +90,7 @@ def test_a_paused_backup_is_repeated_if_its_task_ends_meanwhile(cluster: Cluster
     files = cluster.files("data")
     (files / "db").write_text("torn")
     # The first backup reads the files, and ends only after the task has.
-    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {shutil.which("restic")} "$@"; touch {directory}/read'
+    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {REAL_RESTIC} "$@"; touch {directory}/read'
     hook.write_text(f"{once}; until [ -e {directory}/ended ]; do sleep 0.1; done; exit; fi")
     back_up(cluster, directory, "--pause", "--detach")
     wait_until("restic has read the files", (directory / "read").exists)
@@ -136,7 +139,7 @@ def test_what_a_failed_backup_has_left_in_the_store_is_not_restored(cluster: Clu
     save(cluster, directory, "whole")
     (cluster.files("data") / "db").write_text("part")
     # restic ends with 3 if it could not read a file. `forget` fails while another program uses the store.
-    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {shutil.which("restic")} "$@"; exit 3; fi'
+    once = f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {REAL_RESTIC} "$@"; exit 3; fi'
     hook.write_text(f'{once}; [ "$1" != forget ] || exit 1')
     expect(cluster.refusal("volume", "backup", "data"), "the incomplete backup is still in the store")
     hook.unlink()
@@ -183,8 +186,7 @@ def test_no_backup_succeeds_in_a_store_that_has_lost_a_file(cluster: Cluster, di
 
 def test_a_backup_whose_data_is_pruned_meanwhile_is_no_success(cluster: Cluster, directory: Path, hook: Path) -> None:
     (cluster.files("data") / "db").write_text("rows")
-    # The hook removes itself first, since the inner restic would run it again.
-    hook.write_text(f'if [ "$1" = backup ] && rm {hook}; then restic "$@"; rm -f {directory}/store/data/*/*; exit; fi')
+    hook.write_text(f'if [ "$1" = backup ]; then {REAL_RESTIC} "$@"; rm -f {directory}/store/data/*/*; exit; fi')
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "backup", "data", "--pause", *store), "the store has lost a file")
 
@@ -239,7 +241,7 @@ def test_a_failed_backup_hides_no_dump_and_outlasts_its_life(cluster: Cluster, d
     (cluster.files("data") / "db").write_text("rows")
     back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'", "--keep-last", 1)
     (cluster.files("data") / "db").write_text("part")
-    hook.write_text(f'case $1 in backup) {shutil.which("restic")} "$@"; exit 3;; forget) exit 1;; esac')
+    hook.write_text(f'case $1 in backup) {REAL_RESTIC} "$@"; exit 3;; forget) exit 1;; esac')
     expect(cluster.refusal("volume", "backup", "data", "--pause"), "the incomplete backup is still in the store")
     hook.unlink()
     assert restored(cluster) == "rows"
