@@ -252,6 +252,9 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
     /// not exist.
     async fn stop(&self, meta: &TaskMeta, grace: Duration) -> Result<Option<Exit>, Error>;
 
+    /// Records that `stop` will be called after a delay.
+    fn announce_stop(&self, _container_id: &str) {}
+
     /// Whether `stop`, which is still waiting for the task's end, has sent the stop signal.
     fn is_stop_signalled(&self, _task: TaskId, _container_id: &str) -> bool {
         true

@@ -49,8 +49,11 @@ pub struct TaskMeta {
 const DRAIN_MS: u64 = 2_000;
 
 fn stop_delay_ms(spec: &ServiceSpec) -> u64 {
+    // A task in the network of another one may be what serves its address.
+    let is_reached =
+        spec.uses_cluster_networks() || spec.container.joined_services().any(|(namespace, _)| namespace == "net");
     // An expired lease ends the delay only if it shortens the grace period.
-    let drains = spec.uses_cluster_networks() && spec.stop_grace_ms > goat_core::lease::STOP_GRACE_MS;
+    let drains = is_reached && spec.stop_grace_ms > goat_core::lease::STOP_GRACE_MS;
     spec.container.stop_delay_ms.max(if drains { DRAIN_MS } else { 0 })
 }
 

@@ -272,6 +272,10 @@ impl Runtime for DockerRuntime {
         }))
     }
 
+    fn announce_stop(&self, container_id: &str) {
+        self.followers.leaving.lock().insert(container_id.to_owned());
+    }
+
     fn is_stop_signalled(&self, _task: TaskId, container_id: &str) -> bool {
         self.stop_signalled.lock().contains(container_id)
     }
@@ -292,6 +296,7 @@ impl Runtime for DockerRuntime {
         }
         let removed = self.container_ids.lock().remove(&meta.task);
         if let Some(id) = removed {
+            self.followers.leaving.lock().remove(&id);
             self.outage.start_settled(&id);
         }
         self.volumes.is_outdated.notify_one();

@@ -125,6 +125,7 @@ impl Actor {
             "stopping a task",
         );
         self.prestop_stages();
+        self.runtime.announce_stop(self.record.container_id.as_deref().unwrap_or_default());
         let stop = delay_stop(stop, self.record.meta.stop_delay_ms, &mut self.desired_action, &mut self.exit).await;
         self.stop_and_record(stop.outcome(), stop.grace_ms).await;
     }

@@ -3,10 +3,12 @@
 //! A follower whose owner has ended keeps running in a namespace without a network. It is killed, so that its next task joins the
 //! next owner, here or on another node.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{debug, info};
 
@@ -28,6 +30,8 @@ pub(crate) struct Followers {
     /// Whether this agent has seen or created one.
     exist: AtomicBool,
     is_due: Notify,
+    /// The containers whose stop has been ordered, until they are removed.
+    pub leaving: Mutex<BTreeSet<String>>,
 }
 
 impl Followers {
@@ -36,6 +40,10 @@ impl Followers {
             self.is_due.notify_one();
         }
     }
+}
+
+fn is_leaving(runtime: &DockerRuntime, id: &str) -> bool {
+    runtime.followers.leaving.lock().contains(id) || runtime.stop_signalled.lock().contains(id)
 }
 
 /// Replaces the names of services in the modes of namespaces with their newest running containers.
@@ -58,7 +66,7 @@ pub(super) async fn join_owners(
         }
         let wanted = vec![labels::node_filter(runtime.node), labels::service_filter(service)];
         let running = list_containers(runtime, wanted, false).await?;
-        let is_staying = |id: &String| !runtime.stop_signalled.lock().contains(id);
+        let is_staying = |id: &String| !is_leaving(runtime, id);
         let Some(owner) = running.into_iter().filter_map(|owner| owner.id).find(is_staying) else {
             return Err(Error::Unreachable {
                 problem: format!("no task of {service}, whose namespace this one joins, runs here"),
@@ -92,7 +100,7 @@ pub(crate) async fn check_owners(runtime: &DockerRuntime, request: &StartRequest
     let inspected = with_timeout(timeouts::INSPECT, runtime.client()?.inspect_container(id, None)).await;
     let labels =
         inspected.map_err(DockerError::into_start_error)?.config.and_then(|config| config.labels).unwrap_or_default();
-    let is_stopping = |owners: &String| owners.split(' ').any(|id| runtime.stop_signalled.lock().contains(id));
+    let is_stopping = |owners: &String| owners.split(' ').any(|id| is_leaving(runtime, id));
     if labels.get(OWNERS).is_some_and(is_stopping) || has_lost_an_owner(runtime, labels.get(OWNERS)).await? {
         Err(Error::ContainerMissing)
     } else {
@@ -121,7 +129,7 @@ async fn kill_abandoned(runtime: &DockerRuntime) -> Result<bool, Error> {
         runtime.followers.exist.store(true, Ordering::Relaxed);
         // A follower that stops together with its owner keeps its grace period.
         if let Some(id) = &follower.id
-            && !runtime.stop_signalled.lock().contains(id)
+            && !is_leaving(runtime, id)
             && has_lost_an_owner(runtime, follower.labels.as_ref().and_then(|labels| labels.get(OWNERS))).await?
         {
             info!(container_id = id, "killing a task, since the task whose namespace it had joined has ended");
