@@ -14,7 +14,7 @@ import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, environment_with, expect
 from support.projects import Project, project_cluster, service
-from support.waiting import TIMEOUT_SECONDS, wait_until
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
 

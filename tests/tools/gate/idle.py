@@ -7,7 +7,6 @@ command gets a session of its own, with the lowest share.
 import contextlib
 import os
 import signal
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -30,18 +29,23 @@ def lower_priority() -> None:
 
 
 def main() -> None:
-    # This script has no threads, so `preexec_fn` is safe.
-    command = ["setpriv", "--pdeathsig", "KILL", *sys.argv[1:]]
-    child = subprocess.Popen(command, start_new_session=True, preexec_fn=lower_priority)
+    child = os.fork()
+    if child == 0:
+        os.setsid()
+        lower_priority()
+        # Python ignores these two, and the command would inherit that.
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):
+            signal.signal(number, signal.SIG_DFL)
+        os.execvp("setpriv", ["setpriv", "--pdeathsig", "KILL", *sys.argv[1:]])
 
     def pass_on(number: int, _: object) -> None:
         with contextlib.suppress(ProcessLookupError):
-            os.killpg(child.pid, number)
+            os.killpg(child, number)
 
     # Neither Ctrl-C nor the time limit reaches another session.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, pass_on)
-    code = child.wait()
+    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     sys.exit(code if code >= 0 else 128 - code)
 
 
