@@ -2,9 +2,9 @@
 
 import itertools
 import json
-import signal
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
