@@ -101,6 +101,8 @@ pub struct RequiredData {
     pub source: String,
     /// The name of the node on which the data was seen.
     pub node_name: String,
+    /// When the volume was recorded (Unix ms); 0 for a path, and for data without a life of its own.
+    pub life_since_ms: u64,
 }
 
 /// Returns the name under which a path with data of a service is recorded. Two services may use one path on different nodes.

@@ -174,7 +174,8 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
     let volumes = volume::lasting_mounts(spec).filter_map(|mount| {
         let row = state.volumes.get(&volume::name_of(mount, spec, task, Some(node)), node.id)?;
         let has_existed = !row.is_unconfirmed && row.claimed_by != Some(task.id);
-        has_existed.then(|| RequiredData { source: row.name.clone(), node_name: node.name.clone() })
+        let life_since_ms = if row.life() == LifeId::ADOPTED { 0 } else { row.created_at_ms };
+        has_existed.then(|| RequiredData { source: row.name.clone(), node_name: node.name.clone(), life_since_ms })
     });
     let paths = volume::path_mounts(spec).filter(|_| state.guards_data_of(service)).filter_map(|mount| {
         let source = volume::name_of(mount, spec, task, None);
@@ -183,7 +184,7 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
             return None;
         }
         let node_name = state.volumes.unused_paths(state, task, spec, mount).first()?.node_name.clone();
-        Some(RequiredData { source, node_name })
+        Some(RequiredData { source, node_name, life_since_ms: 0 })
     });
     volumes.chain(paths).collect()
 }

@@ -55,7 +55,14 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
     let problem = if home.node_state == "ready" {
         let request = FindVolumesRequest { node: home.node_id.clone(), volumes: vec![name.clone()] };
         match context.client.operate(request, NodeOperationsClient::find_volumes).await {
-            Ok(found) if found.volumes.contains(name) => return Ok(()),
+            Ok(found) if found.volumes.contains(name) => {
+                let sizes = sizes::measure(&context.client, &[spare.clone(), home.clone()]).await;
+                let is_empty = |copy: &Volume| sizes.get(&(copy.node_id.clone(), name.clone())) == Some(&0);
+                if !is_empty(home) || is_empty(spare) {
+                    return Ok(());
+                }
+                "has only an empty one".into()
+            }
             Ok(_) => "no longer has it".into(),
             Err(failure) => format!("could not be asked: {}", failure.message),
         }

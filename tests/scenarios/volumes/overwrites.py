@@ -147,6 +147,10 @@ def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cl
     cluster.docker(home, "/volumes/data", "-X", "DELETE")
     if creator == "person":
         cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')
+        cluster.create_container_service("first", ":", "--mount", "data:/data", "--replicas", 0)
+        expect(cluster.refusal("service", "scale", "first", 1), "was replaced by an empty one", "volume rm --forget")
+        cluster.remove_services()
+        cluster.goatctl("volume", "rm", "--forget", "data")
     else:
         reading = ["--mount", "data:/data:ro", "--allow-empty-volumes", "--constraint", f"node.name=={home}"]
         cluster.create_container_service("reader", ":", *reading)
@@ -155,6 +159,22 @@ def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cl
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert rows_of(cluster) == "rows"
+
+
+def test_a_substitute_takes_the_place_of_neither_a_copy_nor_a_backup(cluster: Cluster, directory: Path) -> None:
+    source = create_database(cluster)
+    home = other_than(source)
+    cluster.goatctl("volume", "move", "data", "--to", home, "--monitor", "0")
+    cluster.goatctl(*backup(directory, "--stop", "--keep-last", 1))
+    cluster.remove_services()
+    wait_until("the agent has removed its containers", lambda: json.loads(cluster.docker(home, "/containers/json?all=1")) == [])
+    cluster.docker(home, "/volumes/data", "-X", "DELETE")
+    cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')
+    expect(cluster.refusal("volume", "rm", "data", "--node", source), "has only an empty one")
+    (cluster.files("data") / "db").write_text("other")
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    cluster.goatctl("volume", "restore", "data", "--force")
+    assert (cluster.files("data") / "db").read_text() == "rows"
 
 
 def test_a_dump_is_loaded_on_an_empty_machine_with_the_name_of_the_lost_one(cluster: Cluster, directory: Path) -> None:

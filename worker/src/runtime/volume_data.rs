@@ -16,6 +16,8 @@ pub struct LocalVolume {
     pub labels: HashMap<String, String>,
     /// The transfer that has created it.
     pub transfer: Option<TransferId>,
+    /// Whether a person has created it, and nothing shows that GOAT has used it.
+    pub is_unmarked: bool,
 }
 
 /// A running container that mounts a volume.

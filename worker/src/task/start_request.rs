@@ -78,7 +78,11 @@ impl StartRequest {
     pub fn require_arrived_volumes(&mut self) {
         for source in std::mem::take(&mut self.arriving_volumes) {
             if self.spec.mounts.iter().any(|mount| self.source_of(mount) == source) {
-                self.required_data.push(goat_proto::v1::RequiredData { source, node: self.node.clone() });
+                self.required_data.push(goat_proto::v1::RequiredData {
+                    source,
+                    node: self.node.clone(),
+                    life_since_ms: 0,
+                });
             }
         }
     }

@@ -19,8 +19,14 @@ fn staging_name(transfer: TransferId) -> String {
 
 fn local(mut volume: Volume) -> LocalVolume {
     let transfer = volume.labels.get(labels::TRANSFER).and_then(|id| id.parse().ok());
+    let is_unmarked = volume_records::is_unmarked(&volume);
     volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
-    LocalVolume { dir: volume_records::plain_dir(&volume).map(Into::into), labels: volume.labels, transfer }
+    LocalVolume {
+        dir: volume_records::plain_dir(&volume).map(Into::into),
+        labels: volume.labels,
+        transfer,
+        is_unmarked,
+    }
 }
 
 async fn create(

@@ -7,6 +7,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bollard::models::Volume;
 use goat_core::model::{ClusterId, LifeId, NodeId, volume};
@@ -73,6 +74,18 @@ pub(super) fn life_of(volume: &Volume) -> Option<LifeId> {
 
 pub(super) fn last_use_of(volume: &Volume) -> Option<UseRecord> {
     read(volume, USE_FILE)
+}
+
+/// Whether GOAT has neither created the volume nor recorded anything with it.
+pub(super) fn is_unmarked(volume: &Volume) -> bool {
+    !volume.labels.contains_key(labels::NODE) && life_of(volume).is_none() && last_use_of(volume).is_none()
+}
+
+/// Whether a person has created this empty volume after a life began under its name (Unix ms; 0 for none). `docker run -v` is enough.
+pub(super) fn is_empty_substitute(volume: &Volume, life_since_ms: u64) -> bool {
+    let Some(dir) = plain_dir(volume).filter(|_| life_since_ms > 0 && is_unmarked(volume)) else { return false };
+    let created = dir.parent().and_then(|parent| parent.metadata().ok()?.modified().ok());
+    created.is_some_and(|at| at > UNIX_EPOCH + Duration::from_millis(life_since_ms)) && has_data(dir) == Some(false)
 }
 
 pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) -> Result<(), Error> {

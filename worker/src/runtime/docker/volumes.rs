@@ -99,7 +99,7 @@ pub(super) fn paths_label(request: &StartRequest) -> Option<(String, String)> {
 
 /// Checks that the task finds its data, and that no container of this machine's former identity still writes it.
 pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    for RequiredData { source, node } in &request.required_data {
+    for RequiredData { source, node, life_since_ms } in &request.required_data {
         let service = &request.meta.service;
         let problem = if source.starts_with('/') {
             let path = source.clone();
@@ -116,11 +116,15 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                 "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: {way}"
             )
         } else {
-            if call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await?.is_some() {
-                continue;
-            }
+            let fate = match call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await? {
+                None => "is gone",
+                Some(found) if volume_records::is_empty_substitute(&found, *life_since_ms) => {
+                    "was replaced by an empty one"
+                }
+                Some(_) => continue,
+            };
             format!(
-                "the volume {source} existed on {node} and is gone; restore it there, or start with an empty one: \
+                "the volume {source} existed on {node} and {fate}; restore it there, or start with an empty one: \
                  `goatctl volume rm --forget {source} --node {node}`"
             )
         };

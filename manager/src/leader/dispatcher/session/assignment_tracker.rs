@@ -203,8 +203,13 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.is_api_for_viewers = assignment.has_cluster_api && state.settings().is_docker_api_read_only;
         assignment.addresses = addresses_of(state, task).into_iter().map(Into::into).collect();
         let required = goat_core::state::required_data(state, task).into_iter();
-        assignment.required_data =
-            required.map(|data| v1::RequiredData { source: data.source, node: data.node_name }).collect();
+        assignment.required_data = required
+            .map(|data| v1::RequiredData {
+                source: data.source,
+                node: data.node_name,
+                life_since_ms: data.life_since_ms,
+            })
+            .collect();
         if let Some(version) = trace_links::causing_version(task, service) {
             assignment.traceparent = trace_links.assignment_header(version, &assignment.task_id).unwrap_or_default();
         }
