@@ -156,3 +156,11 @@ def test_a_schedule_for_another_store_does_not_make_emptied_data_good(cluster: C
     cluster.remove_volumes()
     deploy(project, service("data:/data"), "none")
     expect(cluster.refusal("volume", "backup", "data"), "as after an empty start")
+
+
+def test_a_load_names_the_migration_that_does_not_mount_the_volume(cluster: Cluster, project: Project, directory: Path) -> None:
+    project.write({"db": service("data:/data"), "web": service(pre_start=[{"command": ["true"]}])}, volumes=VOLUMES)
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    cluster.goatctl(*backup(directory / "store", *DUMP))
+    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, "`goatctl service restart shop-web-pre-start-1`")

@@ -73,7 +73,7 @@ async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImport
             other.name
         ));
     }
-    steps::name_completed(context, name, &services).await?;
+    steps::name_completed(context, name, &steps::users_of(context, name).await?).await?;
     if backup::stored(&context.client, name).await?.is_some_and(|row| !row.life.is_empty()) {
         print_stderr(&format!(
             "warning: the backups of {name} pause after an import; if this data is to stay, run `goatctl volume backup {name} --confirm`; \

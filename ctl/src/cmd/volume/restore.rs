@@ -1,6 +1,5 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
-use goat_core::model::transfer::TransferKind;
 use goat_core::model::{LifeId, Mode};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
@@ -61,10 +60,8 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         volume: name.clone(),
     };
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
-    if started.kind == TransferKind::Restore.as_str()
-        && let Some(volume) = started.volumes.first()
-    {
-        steps::name_completed(context, volume, &steps::services_of(context, volume).await?).await?;
+    if let Some(volume) = started.volumes.first() {
+        steps::name_completed(context, volume, &steps::users_of(context, volume).await?).await?;
     }
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(

@@ -66,7 +66,9 @@ impl Repetition {
 /// Names those of the services that have completed, with the command that repeats each.
 pub(super) async fn name_completed(context: &CommandContext, volume: &str, names: &[String]) -> Result<(), Failure> {
     let mut services = current_services(context).await?;
-    services.retain(|it| names.contains(&it.spec.name) && it.spec.job.is_none() && !it.removed);
+    services.retain(|it| {
+        names.contains(&it.spec.name) && it.spec.job.as_ref().is_none_or(|job| job.schedule.is_none()) && !it.removed
+    });
     services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
     services.sort_by_key(|service| service.spec.placement.after.len());
     for CurrentService { id, spec, .. } in services {
@@ -74,8 +76,9 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
         let tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
         if tasks.iter().max_by_key(|task| task.attempt).is_some_and(|task| task.state == TaskState::Complete.as_str()) {
             print_stderr(&format!(
-                "warning: {0} has completed with the earlier data of {volume}; if the new data needs it, run `goatctl service restart {0}`",
-                spec.name
+                "warning: {0} has completed with the earlier data of {volume}; if the new data needs it, run `goatctl {1} {0}`",
+                spec.name,
+                if spec.job.is_some() { "job run" } else { "service restart" }
             ));
         }
     }
@@ -86,4 +89,15 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
 pub(super) async fn services_of(context: &CommandContext, name: &str) -> Result<Vec<String>, Failure> {
     let volumes = context.client.list_volumes().await?;
     Ok(volumes.into_iter().find(|it| it.name == name && !it.is_spare).unwrap_or_default().services)
+}
+
+/// Like [`services_of`], with the other services of their stacks. A migration reaches a database without its volume.
+pub(super) async fn users_of(context: &CommandContext, name: &str) -> Result<Vec<String>, Failure> {
+    let mounting = services_of(context, name).await?;
+    let services = current_services(context).await?;
+    let specs = || services.iter().map(|service| &service.spec);
+    let stacks: Vec<_> = specs().filter(|spec| mounting.contains(&spec.name)).filter_map(|spec| spec.stack()).collect();
+    let users =
+        specs().filter(|spec| mounting.contains(&spec.name) || spec.stack().is_some_and(|it| stacks.contains(&it)));
+    Ok(users.map(|spec| spec.name.clone()).collect())
 }
