@@ -251,3 +251,9 @@ def test_a_failed_backup_hides_no_dump_and_outlasts_its_life(cluster: Cluster, d
     back_up(cluster, directory, "--confirm")
     back_up(cluster, directory)
     assert [row["method"] for row in cluster.read("volume", "backups", "data")] == ["dump", "pause", "dump"]
+
+
+def test_a_dump_that_sqlite_has_rolled_back_is_not_saved(cluster: Cluster, directory: Path) -> None:
+    (cluster.files("data") / "db").write_text("BEGIN TRANSACTION;\nROLLBACK; -- due to errors\n")
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "backup", "data", *store, "--dump", "cat /data/db"), "the dump ends with a rollback")

@@ -24,6 +24,8 @@ const HOLD_STALL: Duration = Duration::from_secs(120);
 const DUMP_STALL: Duration = Duration::from_secs(3_600);
 /// Maximum length of a path in a volume. With the directory of a restore before it, it stays below the 4,096 bytes of Linux.
 const MAX_PATH_BYTES: usize = 3_800;
+/// The only sign that `.dump` of sqlite3 has failed. Its load would succeed, and load nothing.
+const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
 
 pub(super) async fn run(
     job: &Job<'_>,
@@ -251,11 +253,14 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
     let dump = async {
         let mut errors = ErrorOutput::default();
         let mut is_empty = true;
+        let mut end = Vec::new();
         while let Some(chunk) = command.streams().output.try_next().await? {
             is_empty &= chunk.is_stderr || chunk.data.is_empty();
             if chunk.is_stderr {
                 errors.add(&chunk.data);
             } else {
+                end.extend_from_slice(&chunk.data[chunk.data.len().saturating_sub(FAILED_SQLITE_END.len())..]);
+                end.drain(..end.len().saturating_sub(FAILED_SQLITE_END.len()));
                 spool.append(chunk.data).await?;
             }
         }
@@ -263,6 +268,10 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
         errors.check("dump", command.exit_code().await?)?;
         if is_empty {
             Err(Error::permanent("the dump command has written nothing to its standard output"))
+        } else if end == FAILED_SQLITE_END {
+            Err(Error::permanent(
+                "the dump ends with a rollback, since SQLite could not read the database; run `PRAGMA integrity_check`",
+            ))
         } else {
             spool.complete()
         }
