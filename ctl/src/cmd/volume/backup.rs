@@ -173,7 +173,7 @@ async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings
         print_stderr(&format!("warning: {}", empty_start_text(name)));
     }
     let next = row.and_then(|row| time_until(row.next_at_ms));
-    let text = next.map(|next| format!("is saved {next}; `goatctl volume backup {name}` tries the store now"));
+    let text = next.map(|next| format!("will be saved {next}; `goatctl volume backup {name}` tries the store now"));
     report(context, name, text.as_deref().unwrap_or("has no schedule"))
 }
 
