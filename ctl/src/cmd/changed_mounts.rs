@@ -16,7 +16,8 @@ use std::path::Path;
 
 use goat_core::model::template;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
-use goat_core::model::{Mount, ServiceSpec, VolumeOptions};
+use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
+use goat_proto::v1::ListTasksRequest;
 
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
@@ -165,6 +166,24 @@ pub fn source_of(mount: &Mount, spec: &ServiceSpec) -> String {
 /// Returns the mount through which a service writes a source that it does not declare as shared.
 pub fn writer_of<'a>(spec: &'a ServiceSpec, source: &str) -> Option<&'a Mount> {
     volume::exclusive_mounts(spec).find(|mount| Path::new(&source_of(mount, spec)) == Path::new(source))
+}
+
+pub fn has_tasks(spec: &ServiceSpec) -> bool {
+    spec.mode != Mode::Replicated { replicas: 0 }
+}
+
+/// Whether a service has a task that has not ended, or will start one by itself.
+pub async fn is_writing(client: &Client, spec: &ServiceSpec) -> Result<bool, Failure> {
+    let starts_again = match &spec.job {
+        Some(job) => job.schedule.is_some(),
+        None => matches!(spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped),
+    };
+    if starts_again && has_tasks(spec) {
+        return Ok(true);
+    }
+    let request = ListTasksRequest { service: spec.name.clone(), ..ListTasksRequest::default() };
+    let tasks = client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
+    Ok(tasks.iter().any(|task| task.state().is_none_or(|state| !state.is_terminal())))
 }
 
 pub fn describe(source: &str) -> String {

@@ -7,7 +7,7 @@ use goat_core::state::can_keep_tasks;
 use goat_proto::v1::{ListRevisionsRequest, Volume};
 use tonic::Code;
 
-use super::changed_mounts::{self, KnownData, describe, mount_at, source_of, writer_of};
+use super::changed_mounts::{self, KnownData, describe, is_writing, mount_at, source_of, writer_of};
 use crate::client::{Client, Control};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::{name_of, spec_of};
@@ -78,17 +78,20 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
     changed_mounts::accept(&risks, force, &hint)
 }
 
-/// Names the data that the target would write again next to another server, which may have taken it over.
+/// Names the data that the target would write again next to another service, which may have taken it over.
 async fn second_writers(client: &Client, now: &ServiceSpec, target: &ServiceSpec) -> Result<Vec<String>, Failure> {
     let sources = exclusive_mounts(target).map(|mount| source_of(mount, target));
     let regained: Vec<String> = sources.filter(|source| writer_of(now, source).is_none()).collect();
     let mut found = Vec::new();
-    for service in client.list_services(None).await?.services.iter().filter(|it| !it.removed && it.replicas_desired > 0)
-    {
+    for service in client.list_services(None).await?.services.iter().filter(|it| !it.removed) {
         let other = spec_of(service.spec.as_ref())?;
-        if other.job.is_none() && !target.placement.after.contains(&other.name) {
-            let shared = regained.iter().filter(|source| writer_of(&other, source).is_some());
-            found.extend(shared.map(|it| format!("{} and {} would both write {}", now.name, other.name, describe(it))));
+        // The same path of other nodes is other data.
+        let is_same =
+            |source: &&String| !source.starts_with('/') || other.placement.constraints == target.placement.constraints;
+        if let Some(source) = regained.iter().filter(is_same).find(|source| writer_of(&other, source).is_some())
+            && is_writing(client, &other).await?
+        {
+            found.push(format!("{} and {} would both write {}", now.name, other.name, describe(source)));
         }
     }
     Ok(found)

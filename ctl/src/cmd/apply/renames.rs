@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use goat_core::model::volume::path_mounts;
-use goat_core::model::{Route, ServiceSpec};
+use goat_core::model::{Resources, Route, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::mounts::has_same_program;
@@ -19,7 +19,9 @@ pub(super) fn put_steps_first(planned: &mut [PlannedService], current: &[Current
         |new: &ServiceSpec| path_mounts(new).next().is_none() && removed.iter().any(|old| has_same_program(old, new));
     let mut steps = BTreeSet::new();
     for heir in planned.iter_mut().filter(|it| it.effect == Effect::Created && it.new_spec().is_some_and(is_heir)) {
-        for step in heir.after.clone() {
+        // Only dependencies are known to have no cycle, and a user may name other services in `after`.
+        let own: Vec<String> = heir.dependencies().filter(|name| heir.after.contains(name)).cloned().collect();
+        for step in own {
             heir.depend_on(&step, DependencyCondition::Completed);
             steps.insert(step);
         }
@@ -42,6 +44,12 @@ pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentS
         // A service that gets a port or a route of the old one cannot start before the removal, which must not wait for more.
         for service in changes.iter().filter(needs_address) {
             conditions.retain(|condition| service.conditions().any(|own| own == *condition));
+        }
+        // So it may be with the room that the old one has reserved.
+        for heir in
+            changes.iter().filter(is_heir).filter(|heir| heir.new_spec().is_some_and(|new| needs_same_room(old, new)))
+        {
+            conditions.retain(|condition| heir.conditions().any(|own| own == *condition));
         }
         for (name, on) in conditions {
             removal.depend_on(name, on);
@@ -68,4 +76,9 @@ fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
         ports.chain(spec.routing.routes.iter().map(Route::location)).collect()
     };
     !addresses(a).is_disjoint(&addresses(b))
+}
+
+fn needs_same_room(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let reserves = |spec: &ServiceSpec| spec.reservations != Resources::default() || !spec.generic_resources.is_empty();
+    reserves(old) && reserves(new) && old.command == new.command && old.args == new.args
 }

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
 use goat_core::model::volume::exclusive_mounts;
-use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec};
+use goat_core::model::{Mount, ServiceSpec};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ChangeSettingsRequest, ListTasksRequest};
+use goat_proto::v1::ChangeSettingsRequest;
 
 use super::findings::Findings;
 use super::mounts::{has_same_program, is_twin};
 use crate::client::{Control, new_request_id};
-use crate::cmd::changed_mounts::{describe, source_of, writer_of};
+use crate::cmd::changed_mounts::{describe, has_tasks, is_writing, source_of, writer_of};
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack};
@@ -58,7 +58,7 @@ pub(super) async fn check_other_services(
                 |own| writer_of(&other.spec, &source_of(own, spec)).or_else(|| writer_on_server(&other.spec, own));
             let shared = new_mounts.find_map(|own| Some((own, rival(own)?)));
             if let Some((own, its)) = shared
-                && is_writing(context, other).await?
+                && is_writing(&context.client, &other.spec).await?
             {
                 Rivals { spec, own, other: &other.spec, its }.report(stack, findings);
             }
@@ -148,23 +148,4 @@ fn writer_on_server<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Moun
     let is_remote = |device: &String| device.contains(":/") || device.starts_with("//");
     let wanted = other.volume.as_ref().filter(|volume| volume.options.get("device").is_some_and(is_remote))?;
     exclusive_mounts(spec).find(|mount| mount.volume.as_ref().is_some_and(|volume| volume.options == wanted.options))
-}
-
-fn has_tasks(spec: &ServiceSpec) -> bool {
-    spec.mode != Mode::Replicated { replicas: 0 }
-}
-
-/// Whether a service has a task that has not ended, or will start one by itself.
-async fn is_writing(context: &CommandContext, service: &CurrentService) -> Result<bool, Failure> {
-    let spec = &service.spec;
-    let starts_again = match &spec.job {
-        Some(job) => job.schedule.is_some(),
-        None => matches!(spec.restart.condition, RestartCondition::Always | RestartCondition::UnlessStopped),
-    };
-    if starts_again && has_tasks(spec) {
-        return Ok(true);
-    }
-    let request = ListTasksRequest { service: service.id.to_string(), ..ListTasksRequest::default() };
-    let tasks = context.client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
-    Ok(tasks.iter().any(|task| task.state().is_none_or(|state| !state.is_terminal())))
 }
