@@ -9,6 +9,7 @@
 
 mod backup;
 mod commands;
+mod dump;
 mod error;
 mod file_search;
 mod image_volumes;

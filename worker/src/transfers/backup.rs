@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use futures::future::try_join;
 use goat_core::model::LifeId;
 use goat_core::model::backup::{BackupMethod, BackupSettings, empty_start_text};
@@ -12,20 +11,17 @@ use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of};
-use super::output::ErrorOutput;
 use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{file_search, image_volumes, pauses, retention};
+use super::{dump, file_search, image_volumes, pauses, retention};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
 const DUMP_STALL: Duration = Duration::from_secs(3_600);
 /// Maximum length of a path in a volume. With the directory of a restore before it, it stays below the 4,096 bytes of Linux.
 const MAX_PATH_BYTES: usize = 3_800;
-/// The only sign that `.dump` of sqlite3 has failed. Its load would succeed, and load nothing.
-const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
 
 pub(super) async fn run(
     job: &Job<'_>,
@@ -247,37 +243,8 @@ async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) ->
 async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
     let mut input = restic.input()?;
     let spool = Spool::new(job.machine.identity.root())?;
-    let mut command = job.machine.start_command(&job.machine.command_task(order).await?, order.command.clone()).await?;
-    // This ends its input.
-    command.streams().input = Box::pin(tokio::io::sink());
-    let dump = async {
-        let mut errors = ErrorOutput::default();
-        let mut is_empty = true;
-        let mut end = Vec::new();
-        while let Some(chunk) = command.streams().output.try_next().await? {
-            is_empty &= chunk.is_stderr || chunk.data.is_empty();
-            if chunk.is_stderr {
-                errors.add(&chunk.data);
-            } else {
-                end.extend_from_slice(&chunk.data[chunk.data.len().saturating_sub(FAILED_SQLITE_END.len())..]);
-                end.drain(..end.len().saturating_sub(FAILED_SQLITE_END.len()));
-                spool.append(chunk.data).await?;
-            }
-        }
-        job.set_progress(|progress| progress.output = errors.tail());
-        errors.check("dump", command.exit_code().await?)?;
-        if is_empty {
-            Err(Error::permanent("the dump command has written nothing to its standard output"))
-        } else if end == FAILED_SQLITE_END {
-            Err(Error::permanent(
-                "the dump ends with a rollback, since SQLite could not read the database; run `PRAGMA integrity_check`",
-            ))
-        } else {
-            spool.complete()
-        }
-    };
     tokio::select! {
-        dumped = try_join(dump, spool.pass_on(&mut input)) => dumped.map(drop)?,
+        dumped = try_join(dump::run(job, order, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
         saved = follow(job, &mut restic, DUMP_STALL) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
     drop(input);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use goat_core::model::text::truncated;
 use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferPhase, with_warning};
@@ -19,6 +20,8 @@ use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
 use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
 use crate::task::TaskMeta;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;
@@ -126,6 +129,17 @@ impl Machine {
         let mut tasks = self.runtime.list().await?.into_iter();
         let task = tasks.find(|task| task.is_running() && task.meta.task.to_string() == order.task_id);
         Ok(task.ok_or_else(|| Error::passing("no running task mounts the volume, so the command cannot run"))?.meta)
+    }
+
+    /// Whether the image of a task has `sh`, and a script succeeds in it.
+    pub async fn can_run_script(&self, task: &TaskMeta, script: &str) -> Result<bool, Error> {
+        let probe = ["sh", "-c", script].map(String::from);
+        match self.runtime.exec(task, &probe, PROBE_TIMEOUT).await.map_err(Error::from) {
+            Ok(ended) => Ok(ended.code == Some(0)),
+            // Some versions of Docker refuse a program that the image lacks.
+            Err(error) if error.is_permanent => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     pub async fn start_command(&self, task: &TaskMeta, argv: Vec<String>) -> Result<TransferCommand, Error> {

@@ -3,7 +3,6 @@
 //! Docker takes all input whether or not the command reads it. If the image has `sh` and `wc`, these count what the command has left.
 
 use std::path::Path;
-use std::time::Duration;
 
 use futures::TryStreamExt;
 use goat_core::model::LifeId;
@@ -18,7 +17,6 @@ use crate::task::TaskMeta;
 /// Runs its arguments, and ends its output with the number of bytes that they have not read.
 const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)""#;
 const COUNT_PREFIX: &str = "goat-unread ";
-const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 
@@ -37,7 +35,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
     let task = job.machine.command_task(order).await?;
     let mut argv = order.command.clone();
-    if can_count(job, &task).await? {
+    if job.machine.can_run_script(&task, "wc -c </dev/null").await? {
         argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
     }
     tokio::fs::File::create(&started).await?.sync_all().await?;
@@ -47,16 +45,6 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     pass(job, &task, argv, dump).await.map_err(|error| in_doubt(&error.text))?;
     job.machine.set_life(name, job.progress().life.parse().ok()).await;
     Ok(())
-}
-
-async fn can_count(job: &Job<'_>, task: &TaskMeta) -> Result<bool, Error> {
-    let probe = ["sh", "-c", "wc -c </dev/null"].map(String::from);
-    match job.machine.runtime.exec(task, &probe, PROBE_TIMEOUT).await.map_err(Error::from) {
-        Ok(ended) => Ok(ended.code == Some(0)),
-        // Some versions of Docker refuse a program that the image lacks.
-        Err(error) if error.is_permanent => Ok(false),
-        Err(error) => Err(error),
-    }
 }
 
 async fn pass(job: &Job<'_>, task: &TaskMeta, argv: Vec<String>, mut dump: tokio::fs::File) -> Result<(), Error> {

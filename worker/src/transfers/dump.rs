@@ -1,0 +1,73 @@
+//! Runs the user's dump command, and judges its output.
+//!
+//! Docker drops output that is not read within two seconds of a command's end, and still reports exit code 0. If the image has `sh`,
+//! that prints a mark after the dump, which shows that nothing is missing.
+
+use futures::TryStreamExt;
+use goat_proto::v1::TransferOrder;
+
+use super::job::{Error, Job};
+use super::output::ErrorOutput;
+use super::spool::Spool;
+
+/// Runs its arguments, and then prints [`END_MARK`].
+const MARKING_SCRIPT: &str = r#""$@" || exit; echo goat-end-of-dump"#;
+const END_MARK: &[u8] = b"goat-end-of-dump\n";
+/// The only sign that `.dump` of sqlite3 has failed. Its load would succeed, and load nothing.
+const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
+/// The end of the output that waits for its check.
+const HELD_BYTES: usize = FAILED_SQLITE_END.len() + END_MARK.len();
+
+/// Writes the dump to the spool, and completes that only if the dump is whole.
+pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> Result<(), Error> {
+    let task = job.machine.command_task(order).await?;
+    let has_mark = job.machine.can_run_script(&task, "echo").await?;
+    let mut argv = order.command.clone();
+    if has_mark {
+        argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));
+    }
+    let mut command = job.machine.start_command(&task, argv).await?;
+    // This ends its input.
+    command.streams().input = Box::pin(tokio::io::sink());
+    let mut errors = ErrorOutput::default();
+    let mut held = Vec::new();
+    while let Some(chunk) = command.streams().output.try_next().await? {
+        if chunk.is_stderr {
+            errors.add(&chunk.data);
+        } else {
+            held.extend_from_slice(&chunk.data);
+            let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
+            spool.append(std::mem::replace(&mut held, end).into()).await?;
+        }
+    }
+    job.set_progress(|progress| progress.output = errors.tail());
+    errors.check("dump", command.exit_code().await?)?;
+    spool.append(checked_end(&held, has_mark)?.to_vec().into()).await?;
+    spool.complete()
+}
+
+/// Returns the end of the dump, without the mark.
+fn checked_end(held: &[u8], has_mark: bool) -> Result<&[u8], Error> {
+    match if has_mark { held.strip_suffix(END_MARK) } else { Some(held) } {
+        None => Err(Error::passing("Docker has dropped the end of the dump, since the node was too busy to read it")),
+        Some([]) => Err(Error::permanent("the dump command has written nothing to its standard output")),
+        Some(end) if end.ends_with(FAILED_SQLITE_END) => Err(Error::permanent(
+            "the dump ends with a rollback, since SQLite could not read the database; run `PRAGMA integrity_check`",
+        )),
+        Some(end) => Ok(end),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dump_is_whole_only_with_its_whole_mark() {
+        let output = [&b"rows"[..], END_MARK].concat();
+        assert_eq!(checked_end(&output, true).ok(), Some(&b"rows"[..]));
+        assert!((0..output.len()).all(|length| checked_end(&output[..length], true).is_err()));
+        assert!(checked_end(END_MARK, true).is_err(), "it is empty");
+        assert_eq!(checked_end(b"rows", false).ok(), Some(&b"rows"[..]));
+    }
+}
