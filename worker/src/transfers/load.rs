@@ -24,7 +24,7 @@ const MAX_UNREAD_BYTES: u64 = 64 << 10;
 pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &Path) -> Result<(), Error> {
     let in_doubt = |problem: &str| {
         Error::permanent(format!(
-            "{problem}; it may have loaded a part, so check the data; no backup is made until a restore succeeds, or until \
+            "{problem}; it may have loaded a part, so check the data, and restart the service if the command still runs; no backup is made until a restore succeeds, or until \
              `goatctl volume backup {name} --confirm`"
         ))
     };

@@ -23,6 +23,9 @@ const FAILURES: [&str; 11] = [
     ": no such file or directory",
     ": no space left on device",
 ];
+/// The word for an error in PostgreSQL's translations, in lower case. A colon and two blanks follow it.
+const TRANSLATED_ERRORS: [&str; 9] =
+    ["fehler", "erreur", "errore", "fel", "ошибка", "помилка", "შეცდომა", "오류", "错误"];
 /// The beginnings of lines with which psql after `2>&1`, mysql and redis-cli report a failure on their standard output.
 const STANDARD_FAILURES: [&str; 5] = ["ERROR:", "ERROR ", "psql:", "ERR ", "(error) "];
 /// The beginnings and ends of errors after which all data is there. Each load of `pg_dumpall` has some of the first three, and
@@ -57,7 +60,9 @@ fn reports_failure(line: &str) -> bool {
     // A shell says so of a program in a pipe that has got SIGKILL, as for lack of memory.
     let is_killed = line == "killed" || line.contains(" killed    ");
     let begins_as_error = ["error ", "err ", "(error) "].iter().any(|start| line.starts_with(start));
-    is_killed || begins_as_error || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
+    let severity = line.split_once(":  ").and_then(|(before, _)| before.rsplit(' ').next());
+    let is_translated = severity.is_some_and(|word| TRANSLATED_ERRORS.contains(&word));
+    is_killed || is_translated || begins_as_error || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
 }
 
 impl ErrorOutput {
@@ -133,6 +138,8 @@ mod tests {
             "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
+            "FEHLER:  Relation »orders« existiert bereits",
+            "psql:<stdin>:41: ОШИБКА:  отношение уже существует",
         ] {
             assert!(verdict(line).is_err_and(|text| text.ends_with(line)), "{line}");
         }
