@@ -164,3 +164,15 @@ def test_a_load_names_the_migration_that_does_not_mount_the_volume(cluster: Clus
     project.inside("db", "echo rows >/data/db")
     cluster.goatctl(*backup(directory / "store", *DUMP))
     expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, "`goatctl service restart shop-web-pre-start-1`")
+
+
+def test_a_new_subpath_has_the_owner_of_its_volume(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("volume", "import", "data", directory, "--owner", "999:998")
+    cluster.create_container_service("db", ":", "--mount", "type=volume,source=data,target=/data,volume-subpath=a/b")
+    assert cluster.goatctl("exec", "db.1", "--", "stat", "-c", "%u:%g", "/data") == "999:998\n"
+
+
+def test_an_export_cuts_no_name(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    (cluster.files("data") / f"{'a' * 120}\nb").touch()
+    expect(cluster.refusal("volume", "export", "data", directory / "files"), "ends with .tar")

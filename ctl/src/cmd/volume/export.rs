@@ -106,6 +106,18 @@ async fn download(
     })
 }
 
+/// Refuses a name that was cut to fit into its header. The crate cannot read a longer one with a line break.
+fn check_name(entry: &mut tar::Entry<'_, File>) -> io::Result<()> {
+    let fills_header = entry.path_bytes().len() == entry.header().as_old().name.len();
+    if fills_header && entry.pax_extensions()?.into_iter().flatten().any(|record| record.is_err()) {
+        return Err(io::Error::other(format!(
+            "the whole name of {:?} cannot be read; export to a file that ends with .tar",
+            entry.path()?
+        )));
+    }
+    Ok(())
+}
+
 /// Keeps modes, and owners if this user may set them. No file keeps its set-user-ID bit, since a task has chosen it.
 fn unpack(archive: File, dir: &Path) -> io::Result<()> {
     let is_root = rustix::process::geteuid().is_root();
@@ -116,6 +128,7 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
     let mut directories = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
+        check_name(&mut entry)?;
         let kind = entry.header().entry_type();
         if kind.is_dir() {
             directories.push(entry);

@@ -49,7 +49,11 @@ async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path) -> Result<(
     for name in subpath {
         path.push(name);
         let Some(tree) = access.read(&path, HEADER_BYTES).await? else {
-            let header = archive::header(EntryType::Directory, (0, 0), 0o755);
+            // Whoever may write the volume must be able to write this part of it.
+            let parent = access.read(path.parent().unwrap_or(Path::new("")), HEADER_BYTES).await?;
+            let parent = parent.and_then(|tree| tree.entries.into_iter().next());
+            let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
+            let header = archive::header(EntryType::Directory, owner.unwrap_or((0, 0)), 0o755);
             access.write(vec![Entry { path: path.clone(), header, data: Vec::new() }]).await?;
             continue;
         };
