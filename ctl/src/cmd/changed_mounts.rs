@@ -6,6 +6,7 @@
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
+//! | such data | a tmpfs below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
 //! | a volume that no task has created, or one that may start empty | anything | nothing |
@@ -136,12 +137,17 @@ fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &
             service: after.name.clone(),
             old: Mount { source: source_of(old, before), target: inner.target.clone(), subpath, ..old.clone() },
             new: describe_target(after, &inner.target, known),
-            needs_consent: !after.placement.allow_empty_volumes,
+            needs_consent: !after.placement.allow_empty_volumes && inner.tmpfs.is_none(),
         })
     };
     // A volume that the cluster knows may have been filled for this. Of a path or a server, it knows nothing.
     let is_elsewhere = |inner: &Mount| !inner.read_only && !is_local_volume(inner, after) && is_lasting(inner, after);
-    after.mounts.iter().filter(|inner| known.lacks(inner, after) || is_elsewhere(inner)).filter_map(hidden).collect()
+    after
+        .mounts
+        .iter()
+        .filter(|inner| known.lacks(inner, after) || is_elsewhere(inner) || inner.tmpfs.is_some())
+        .filter_map(hidden)
+        .collect()
 }
 
 /// Fails with the risks unless the user has accepted them, in which case they become warnings.

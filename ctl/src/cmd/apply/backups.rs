@@ -154,6 +154,12 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
     if wanted.schedule.is_empty() && !wanted.time_zone.is_empty() {
         warn("`time_zone` has no effect without `schedule`".into());
     }
+    let mounts = stack.services.iter().flat_map(|service| &service.spec.mounts).filter(|mount| mount.source == volume);
+    if wanted.dump_command.is_empty()
+        && mounts.flat_map(|mount| &mount.volume).any(|it| it.options.contains_key("device"))
+    {
+        warn("they will fail, since GOAT does not copy the files of a `device`".into());
+    }
     let service = &wanted.dump_service;
     if !service.is_empty() && !wanted.dump_command.is_empty() && mounting(stack, volume).all(|name| name != service) {
         warn(format!("`service` names {service}, which does not mount the volume in this file"));

@@ -31,6 +31,16 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     let nodes = client.list_nodes(None).await?.nodes;
     for (before, after) in changes {
         let name = &before.name;
+        for path in lost_paths(&nodes, after).filter(|path| lost_paths(&nodes, before).all(|old| old != *path)) {
+            let has_data =
+                |mount: &&Mount| Path::new(path).starts_with(&mount.target) && comparison.known.has(mount, before);
+            if let Some(outer) = before.mounts.iter().find(has_data) {
+                let hidden = describe(&source_of(outer, before));
+                findings.warn(format!(
+                    "the image of {name} declares a volume at {path:?}, which hides what {hidden} has there"
+                ));
+            }
+        }
         for path in lost_paths(&nodes, before) {
             // The user who mounts something there wants the data to stay. A volume that is new to the service may have been filled.
             let is_filled = |mount: &Mount| {
