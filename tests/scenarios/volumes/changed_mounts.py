@@ -352,7 +352,7 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
 
 def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
     add_image_with_volume(cluster, "nested", "/data/rows")
-    volumes = {"data": {}, "inner": {}}
+    volumes: dict[str, object] = {"data": {}, "inner": {}}
     project.write({"db": service("data:/data")}, volumes=volumes)
     project.apply()
     project.write({"db": service("data:/data", tmpfs=["/data/rows"])}, volumes=volumes)

@@ -154,7 +154,7 @@ def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cl
     else:
         reading = ["--mount", "data:/data:ro", "--allow-empty-volumes", "--constraint", f"node.name=={home}"]
         cluster.create_container_service("reader", ":", *reading)
-    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--constraint", f"node.name=={home}")
     wait_until("status warns", lambda: "as after an empty start" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")

@@ -49,7 +49,7 @@ async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path) -> Result<(
     for name in subpath {
         path.push(name);
         let Some(tree) = access.read(&path, HEADER_BYTES).await? else {
-            // Whoever may write the volume must be able to write this part of it.
+            // A task that may write the volume must be able to write this part of it.
             let parent = access.read(path.parent().unwrap_or(Path::new("")), HEADER_BYTES).await?;
             let parent = parent.and_then(|tree| tree.entries.into_iter().next());
             let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
