@@ -97,11 +97,13 @@ pub struct VolumeBackups {
 }
 
 /// The last backup in the store that a volume had before. The new store has nothing with which to compare the data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerStore {
+    /// See [`BackupStore::place`].
+    pub place: String,
     pub life: LifeId,
-    /// Its size and that of the last good backup, if it is far smaller.
-    pub shrinkage: Option<(u64, u64)>,
+    pub last: Option<CompletedBackup>,
+    pub saved_copy: Option<SavedCopy>,
 }
 
 /// The copy of a volume that was saved or restored last.
@@ -167,10 +169,19 @@ impl VolumeBackups {
         self.life.or(self.last.as_ref().map(|_| LifeId::ADOPTED))
     }
 
-    /// Returns the sizes of the last backup in any store and of the last good one, if it is far smaller than that.
+    /// Like [`Self::saved_life`], in this store or the former one.
+    pub fn life_in_any_store(&self) -> Option<LifeId> {
+        self.saved_life().or(self.former_store.as_ref().map(|former| former.life))
+    }
+
+    pub fn last_in_any_store(&self) -> Option<&CompletedBackup> {
+        self.last.as_ref().or_else(|| self.former_store.as_ref()?.last.as_ref())
+    }
+
+    /// Returns the sizes of that backup and of the last good one, if it is far smaller.
     pub fn shrinkage(&self) -> Option<(u64, u64)> {
-        let small = self.last.as_ref().filter(|last| last.earlier_bytes > 0);
-        small.map(|last| (last.size_bytes, last.earlier_bytes)).or_else(|| self.former_store?.shrinkage)
+        let small = self.last_in_any_store().filter(|last| last.earlier_bytes > 0);
+        small.map(|last| (last.size_bytes, last.earlier_bytes))
     }
 
     fn timetable(&self) -> Option<Timetable> {

@@ -146,7 +146,7 @@ fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Gra
         next_at_ms: row.next_at_ms().unwrap_or(0),
         error: if is_hidden { without_output(error) } else { error.to_owned() },
         is_late: row.late_since_ms(now_ms).is_some(),
-        life: row.saved_life().map(|life| life.to_string()).unwrap_or_default(),
+        life: row.life_in_any_store().map(|life| life.to_string()).unwrap_or_default(),
         awaits_restore: state.awaits_restore(row),
         earlier_bytes: row.last.as_ref().map_or(0, |last| last.earlier_bytes),
         last_output: row.last.as_ref().filter(|_| !is_hidden).map(|last| last.output.clone()).unwrap_or_default(),

@@ -151,6 +151,10 @@ def test_a_schedule_for_another_store_does_not_make_emptied_data_good(cluster: C
     expect(cluster.goatctl("status"), "the last backup of data has 1 B")
     expect(cluster.refusal("volume", "backup", "data"), "the last backup of data has 1 B")
     cluster.goatctl("volume", "backup", "data", "--confirm")
+    saved = cluster.read("volume", "backups")
+    for store in ("mistyped", "second"):
+        cluster.goatctl(*backup(directory / store, *never))
+    assert cluster.read("volume", "backups") == saved
     cluster.goatctl(*backup(directory / "third", *never))
     cluster.remove_services()
     cluster.remove_volumes()

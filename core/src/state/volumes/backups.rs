@@ -35,8 +35,7 @@ impl State {
     /// Whether the volume in use is not the one that its backups have: it has started empty since, or is an earlier copy. Nothing
     /// is saved or deleted then.
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
-        let saved = row.saved_life().or(row.former_store.map(|former| former.life));
-        let (Some(saved), Ok(copy)) = (saved, self.only_copy(&row.volume)) else { return false };
+        let (Some(saved), Ok(copy)) = (row.life_in_any_store(), self.only_copy(&row.volume)) else { return false };
         self.format() >= LIVES_FORMAT && saved != copy.life()
     }
 
@@ -47,7 +46,7 @@ impl State {
         // A copy that was forgotten and found again has only its last use.
         let was_left =
             |saved: SavedCopy| saved.node != copy.node && (Version(1)..saved.last_use).contains(&copy.last_use);
-        row.last.as_ref().is_some_and(|last| since_ms < last.at_ms) || row.saved_copy.is_some_and(was_left)
+        row.last_in_any_store().is_some_and(|last| since_ms < last.at_ms) || row.saved_copy.is_some_and(was_left)
     }
 
     /// Refuses to delete or replace the files of a volume whose directory contains a store of backups.
@@ -115,7 +114,7 @@ pub(in crate::state) fn set_backups(
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
         incomplete: before.map(|before| before.incomplete.clone()).unwrap_or_default(),
         saved_copy: None,
-        former_store: before.and_then(|before| before.former_store),
+        former_store: before.and_then(|before| before.former_store.clone()),
     };
     if let Some(before) = before {
         // The same schedule continues, so that a backup that is due stays due. Another one begins now.
@@ -129,9 +128,19 @@ pub(in crate::state) fn set_backups(
             row.life = before.life;
             row.saved_copy = before.saved_copy;
             row.failure = before.failure.clone();
+        } else if let Some(former) = row.former_store.take_if(|former| former.place == settings.store.place()) {
+            // The other store was a typing error.
+            row.last = former.last;
+            row.life = Some(former.life);
+            row.saved_copy = former.saved_copy;
         } else if let Some(life) = before.saved_life().filter(|_| apply.state.format() >= LIVES_FORMAT) {
             // Another store does not make the data right.
-            row.former_store = Some(FormerStore { life, shrinkage: before.shrinkage() });
+            row.former_store.get_or_insert_with(|| FormerStore {
+                place: before.settings.store.place().into(),
+                life,
+                last: before.last.clone(),
+                saved_copy: before.saved_copy,
+            });
             row.life = apply.state.awaits_restore(before).then_some(life);
         }
     }
