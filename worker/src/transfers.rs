@@ -27,6 +27,7 @@ mod sizes;
 mod source;
 mod spool;
 mod staging;
+mod substitutes;
 mod tar;
 
 use std::collections::BTreeMap;

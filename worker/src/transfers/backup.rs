@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use goat_core::model::LifeId;
-use goat_core::model::backup::{BackupMethod, BackupSettings, empty_start_text};
+use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
@@ -15,7 +15,7 @@ use super::restic::process::{Process, is_locked};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{dump, file_search, image_volumes, pauses, retention};
+use super::{dump, file_search, image_volumes, pauses, retention, substitutes};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -118,23 +118,8 @@ async fn open_store(
             newer.id
         )));
     }
-    check_is_same_volume(job, name, origin, last.is_some()).await?;
+    substitutes::check_backup(job, order, name, last.is_some()).await?;
     check_store(job, restic, false).await
-}
-
-/// Refuses a volume that a person has created in place of the one that the life's backups have. No report tells the managers of that.
-async fn check_is_same_volume(job: &Job<'_>, name: &str, origin: &Origin<'_>, has_backups: bool) -> Result<(), Error> {
-    let found = job.machine.volumes().find_volume(name).await?;
-    // An agent that cannot write Docker's files marks no volume, and can still save a dump.
-    let is_unknown = found.is_some_and(|it| it.is_unmarked && it.dir.is_some_and(|dir| dir.exists()));
-    if !is_unknown || origin.life == LifeId::ADOPTED {
-        return Ok(());
-    }
-    if has_backups && !origin.is_confirmed {
-        return Err(Error::permanent(empty_start_text(name)));
-    }
-    job.machine.set_life(name, Some(origin.life)).await;
-    Ok(())
 }
 
 /// Refuses files that restic would save without an error, and that no restore would bring back.

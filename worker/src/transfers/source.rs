@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::image_volumes;
 use super::job::{Error, Machine, Orders};
+use super::{image_volumes, substitutes};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;
@@ -114,6 +114,7 @@ impl Source {
         if selection.is_final {
             machine.check_unwritten(name).await.map_err(status)?;
         } else if let Some(order) = self.order_of(selection) {
+            substitutes::check(machine, &order, name).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))

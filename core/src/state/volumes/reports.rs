@@ -12,7 +12,7 @@
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
 use crate::codec::SAFETY_FORMAT;
-use crate::model::transfer::{Transfer, TransferKind};
+use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
 use crate::model::{LifeId, Node, NodeId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
@@ -83,7 +83,10 @@ fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId
         let is_recent = transfer.is_active() || state.clock_ms() < transfer.phase_since_ms + LATE_REPORT_MS;
         let is_of_row = transfer.volumes.contains(&row.name) && transfer.node == row.node;
         let is_row_newer = !transfer.is_active() && row.created_at_ms > transfer.phase_since_ms;
-        transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row && !is_row_newer
+        // Only a task that was placed after the switch of copies can have left that use.
+        let has_switched = transfer.phase == TransferPhase::Done && transfer.work.kind().properties().places_volumes;
+        let is_report_newer = has_switched && use_of(state, found) >= row.last_use.max(Version(1));
+        transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row && !is_row_newer && !is_report_newer
     };
     if state.transfers().any(has_set_life) { row.life.or(found.life) } else { found.life }
 }

@@ -148,6 +148,7 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         image_volumes: endangered_image_volumes(&group.view().read(), row).into_iter().collect(),
         ..v1::TransferOrder::default()
     };
+    order.lives = lives(&group.view().read(), row).map(|(name, life)| (name.clone(), life.to_string())).collect();
     if !order.image_volumes.is_empty() && row.work.stops_tasks() {
         order.stopped_tasks =
             group.view().read().tasks_stopped_by(row).iter().map(|task| task.id.to_string()).collect();
@@ -178,7 +179,6 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     }
     let state = group.view().read();
     order.task_id = command_task(&state, row).and_then(Result::ok).map(|task| task.id.to_string()).unwrap_or_default();
-    order.lives = lives(&state, row).map(|(name, life)| (name.clone(), life.to_string())).collect();
     order.is_life_recorded = is_life_recorded(&state, row);
     if row.work.kind().properties().places_volumes {
         order.spared_volumes = spared_volumes(&state, row);
