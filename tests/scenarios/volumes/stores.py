@@ -216,7 +216,7 @@ def test_restic_yields_to_the_agent(cluster: Cluster, directory: Path, hook: Pat
     assert int((directory / "niceness").read_text()) == min(os.nice(0) + 10, 19)
 
 
-def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster: Cluster, directory: Path, hook: Path) -> None:
+def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster: Cluster, directory: Path) -> None:
     store = directory / "store"
     rows = os.urandom(100_000).hex()
     save(cluster, directory, "good", "--keep-last", 2)
@@ -226,10 +226,8 @@ def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster:
         file.seek(1_000)
         file.write(b"damage")
     expect(cluster.refusal("volume", "backup", "data"), f"{pack.relative_to(store)} of the store is damaged", "rebuild-index")
-    # The sample of a large store misses the file.
-    hook.write_text('case "$*" in *--read-data*) exit;; esac')
-    expect(cluster.refusal("volume", "backup", "data"), "of the store is damaged")
-    hook.unlink()
+    # No backup expires, so the store is not read again.
+    expect(cluster.refusal("volume", "backup", "data", "--keep-last", 9), "of the store is damaged")
     assert restic(store, "dump", cluster.read("volume", "backups", "data")[0]["id"], "/_data/db") == "good"
     pack.rename(directory / "damaged")
     restic(store, "rebuild-index")

@@ -1,6 +1,9 @@
 //! Reads a store back before old backups are deleted. Each new backup may refer to damaged data, so an old one may be the last that
 //! can be restored. The node records what it has found, since the next sample of a large store would miss it.
 
+use std::path::PathBuf;
+
+use goat_core::model::backup::place_of;
 use goat_proto::images::Hash;
 use serde::{Deserialize, Serialize};
 
@@ -24,17 +27,24 @@ fn of_record(error: durable::Error) -> Error {
     Error::permanent(error.to_string())
 }
 
-/// Fails if the store has damaged data. `is_confirmed`: a user vouches for the file that was found earlier.
-pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>, is_confirmed: bool) -> Result<(), Error> {
-    job.note("reading the store back");
-    let record = job.machine.identity.root().join(format!("damage-{}.json", Hash::of(restic.store().as_bytes())));
-    if let Ok(Some(Damage { pack })) = durable::read(&record) {
-        if !is_confirmed && restic.has_pack(&pack).await? {
-            return Err(refusal(&pack));
-        }
-        let repaired = record.clone();
-        blocking(move || durable::remove(&repaired).map_err(of_record)).await?;
+fn record_of(job: &Job<'_>, restic: &Restic<'_>) -> PathBuf {
+    job.machine.identity.root().join(format!("damage-{}.json", Hash::of(place_of(restic.store()).as_bytes())))
+}
+
+/// Fails while the store has a file that was found damaged. `is_confirmed`: a user vouches for it.
+pub(super) async fn check_known(job: &Job<'_>, restic: &Restic<'_>, is_confirmed: bool) -> Result<(), Error> {
+    let record = record_of(job, restic);
+    let Ok(Some(Damage { pack })) = durable::read(&record) else { return Ok(()) };
+    if !is_confirmed && restic.has_pack(&pack).await? {
+        return Err(refusal(&pack));
     }
+    blocking(move || durable::remove(&record).map_err(of_record)).await
+}
+
+/// Fails if the part of the store that is read has damaged data.
+pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
+    job.note("reading the store back");
+    let record = record_of(job, restic);
     // Without a lock, a file that another program has just pruned seems to be lost once.
     let found = match restic.damaged_pack().await {
         Err(_) => restic.damaged_pack().await,

@@ -41,6 +41,7 @@ pub(super) async fn run(
     if let Some(size_bytes) = new.size_bytes {
         job.set_bytes(size_bytes, size_bytes);
     }
+    read_back::check_known(job, restic, order.is_confirmed).await?;
     let mut expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
     if expired.is_empty() {
         return Ok(());
@@ -50,7 +51,7 @@ pub(super) async fn run(
         return Ok(());
     }
     expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
-    read_back::check(job, restic, order.is_confirmed).await?;
+    read_back::check(job, restic).await?;
     job.note("deleting old backups");
     match restic.prune(&expired).await {
         Err(error) if is_locked(&error) => postpone(job, &error.text),
