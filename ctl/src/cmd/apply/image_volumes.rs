@@ -42,9 +42,11 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
             }
         }
         for path in lost_paths(&nodes, before) {
-            // The user who mounts something there wants the data to stay. A volume that is new to the service may have been filled.
+            // The user who mounts something there wants the data to stay. A volume that no service mounts may have been filled.
             let is_filled = |mount: &Mount| {
-                let was_mounted = before.mounts.iter().any(|old| source_of(old, before) == source_of(mount, after));
+                let mut present = comparison.current.iter().map(|service| &service.spec);
+                let was_mounted =
+                    present.any(|spec| spec.mounts.iter().any(|old| source_of(old, spec) == source_of(mount, after)));
                 !mount.source.starts_with('/') && comparison.known.has(mount, after) && !was_mounted
             };
             let mut mounts = after.mounts.iter().filter(|mount| Path::new(&mount.target).starts_with(path));
