@@ -18,7 +18,7 @@ use goat_system::backoff;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
-use super::register::{RegistrationError, register};
+use super::register::{Registration, RegistrationError, register};
 use super::{OpenSession, SessionDeps};
 use relays::Relays;
 
@@ -29,6 +29,9 @@ const STAGGER: Duration = Duration::from_millis(150);
 const RELAY_AFTER: Duration = Duration::from_millis(600);
 /// How long to wait for silent managers after another one has answered.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
+/// The number of first rounds in which the lost manager gets only [`STAGGER`] during an election. A longer wait for it would use up
+/// the lease. Later rounds give it its full time, in case it leads behind a slow link.
+const HURRIED_ROUNDS: u32 = 4;
 /// First backoff between attempts; it doubles each time.
 const FIRST_BACKOFF_MS: u64 = 25;
 /// Maximum backoff while managers answer but there is no leader.
@@ -53,6 +56,25 @@ struct RoundSummary {
     has_answer: bool,
     rejection: Option<String>,
     unreachable: Option<String>,
+    has_named_leader: bool,
+    /// The managers whose attempt has ended.
+    ended: BTreeSet<String>,
+}
+
+impl RoundSummary {
+    fn record(&mut self, answer: &Registration) {
+        self.ended.insert(answer.from.clone());
+        match &answer.result {
+            Err(RegistrationError::NoLeader) => self.has_answer = true,
+            Err(RegistrationError::Unreachable(problem)) => self.unreachable = Some(problem.clone()),
+            Err(RegistrationError::Rejected(problem)) => self.rejection = Some(problem.clone()),
+            Err(RegistrationError::Redirect(redirect)) => {
+                self.has_answer = true;
+                self.has_named_leader |= !redirect.leader_address.is_empty();
+            }
+            Ok(_) | Err(RegistrationError::Stopping | RegistrationError::Removed) => {}
+        }
+    }
 }
 
 /// Why trying all managers did not lead to a session.
@@ -91,7 +113,7 @@ impl Dialer {
     pub(super) async fn connect(&mut self, deps: &SessionDeps) -> Result<OpenSession, ConnectError> {
         let mut rounds: u32 = 0;
         loop {
-            match self.try_all_managers(deps).await {
+            match self.try_all_managers(deps, rounds).await {
                 Ok(opened) => {
                     self.leader_hint = Some(opened.address.clone());
                     self.reported_problem = None;
@@ -151,8 +173,14 @@ impl Dialer {
         ordered.filter(|address| added.insert((*address).clone())).cloned().collect()
     }
 
+    /// Returns how long a round waits for this many silent managers, after another one has answered.
+    fn patience(&self, round: u32, summary: &RoundSummary, silent: usize) -> Duration {
+        let is_only_lost = silent == 1 && self.lost_manager.as_ref().is_some_and(|lost| !summary.ended.contains(lost));
+        if is_only_lost && !summary.has_named_leader && round < HURRIED_ROUNDS { STAGGER } else { ANSWER_TIMEOUT }
+    }
+
     /// Tries every manager once, including those that redirects name.
-    async fn try_all_managers(&mut self, deps: &SessionDeps) -> Result<OpenSession, RoundEnd> {
+    async fn try_all_managers(&mut self, deps: &SessionDeps, round: u32) -> Result<OpenSession, RoundEnd> {
         let mut queue = self.addresses(deps);
         // No manager is tried twice: two sessions with one leader would end each other.
         let mut contacted: BTreeSet<String> = queue.iter().cloned().collect();
@@ -171,6 +199,7 @@ impl Dialer {
                 attempts.push(register(address, is_relayed, &registering, deps));
             }
             let may_give_up = summary.has_answer && queue.is_empty() && relays.due().is_none();
+            let patience = self.patience(round, &summary, attempts.len());
             let answer = tokio::select! {
                 Some(answer) = attempts.next() => answer,
                 () = tokio::time::sleep(STAGGER * deps.lease.scale()), if !queue.is_empty() => {
@@ -185,7 +214,7 @@ impl Dialer {
                     attempts.extend(relays.take(last_answer_at).map(|through| register(through, true, &registering, deps)));
                     continue;
                 }
-                () = tokio::time::sleep_until(last_answer_at + ANSWER_TIMEOUT * deps.lease.scale()), if may_give_up && !is_registering() => {
+                () = tokio::time::sleep_until(last_answer_at + patience * deps.lease.scale()), if may_give_up && !is_registering() => {
                     if is_registering() {
                         continue;
                     }
@@ -193,6 +222,7 @@ impl Dialer {
                 }
             };
             last_answer_at = Instant::now();
+            summary.record(&answer);
             if !matches!(answer.result, Err(RegistrationError::Unreachable(_))) {
                 relays.record_answer(&answer.from);
             }
@@ -200,11 +230,7 @@ impl Dialer {
                 Ok(opened) => return Ok(opened),
                 Err(RegistrationError::Stopping) => return Err(RoundEnd::Stopping),
                 Err(RegistrationError::Removed) => return Err(RoundEnd::Removed),
-                Err(RegistrationError::NoLeader) => summary.has_answer = true,
-                Err(RegistrationError::Unreachable(problem)) => summary.unreachable = Some(problem),
-                Err(RegistrationError::Rejected(problem)) => summary.rejection = Some(problem),
                 Err(RegistrationError::Redirect(redirect)) => {
-                    summary.has_answer = true;
                     deps.learn_managers(redirect.managers);
                     let leader = redirect.leader_address;
                     let is_queued = queue.contains(&leader);
@@ -217,6 +243,7 @@ impl Dialer {
                         }
                     }
                 }
+                Err(_) => {}
             }
             // After a rejection the next manager is tried immediately.
             attempts.extend(queue.pop_front().map(|address| register(address, false, &registering, deps)));
@@ -234,5 +261,24 @@ async fn sleep_until_due(due: Option<Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn during_an_election_only_the_lost_manager_gets_less_time() {
+        let mut dialer = Dialer::default();
+        dialer.mark_lost("m1");
+        let mut summary = RoundSummary::default();
+        let no_leader = |from: &str| Registration { from: from.into(), result: Err(RegistrationError::NoLeader) };
+        summary.record(&no_leader("m2"));
+        assert_eq!(dialer.patience(0, &summary, 2), ANSWER_TIMEOUT);
+        assert_eq!(dialer.patience(0, &summary, 1), STAGGER);
+        assert_eq!(dialer.patience(HURRIED_ROUNDS, &summary, 1), ANSWER_TIMEOUT);
+        summary.record(&no_leader("m1"));
+        assert_eq!(dialer.patience(0, &summary, 1), ANSWER_TIMEOUT);
     }
 }
