@@ -21,7 +21,7 @@ pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<VolumeB
     Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
 }
 
-pub(super) async fn stored_settings(client: &Client, name: &str) -> Result<BackupSettings, Failure> {
+async fn stored_settings(client: &Client, name: &str) -> Result<BackupSettings, Failure> {
     Ok(stored(client, name).await?.and_then(|row| row.settings).unwrap_or_default())
 }
 

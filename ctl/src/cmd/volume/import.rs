@@ -66,14 +66,14 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
 async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImportArgs) -> Result<(), Failure> {
     let VolumeImportArgs { name, wait: flags, .. } = args;
     let volumes = context.client.list_volumes().await?;
-    let services = steps::services_of(context, name).await?;
+    let services = steps::services_of(&volumes, name);
     if let Some(other) = volumes.iter().find(|it| services.is_empty() && it.name.ends_with(&format!("_{name}"))) {
         print_stderr(&format!(
             "warning: {name} is not {}: the volume of a stack has the stack in its name",
             other.name
         ));
     }
-    steps::name_completed(context, name, &steps::users_of(context, name).await?).await?;
+    steps::name_completed(context, name, &steps::with_their_stacks(context, services).await?).await?;
     if backup::stored(&context.client, name).await?.is_some_and(|row| !row.life.is_empty()) {
         print_stderr(&format!(
             "warning: the backups of {name} pause after an import; if this data is to stay, run `goatctl volume backup {name} --confirm`; \

@@ -3,9 +3,9 @@
 use goat_core::model::{LifeId, Mode};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{Backup, BackupSettings, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume};
+use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume, VolumeBackups};
 
-use super::backup::{self, read_store, store_of, stored_settings};
+use super::backup::{self, read_store, store_of};
 use super::steps;
 use super::transfer::{self, is_lost};
 use crate::cli::{ConvergeFlags, RestoreArgs};
@@ -22,7 +22,8 @@ const IS_DUMP: &str = " is a dump;";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
-    let known = stored_settings(&context.client, &name).await?;
+    let row = backup::stored(&context.client, &name).await?.unwrap_or_default();
+    let known = row.settings.clone().unwrap_or_default();
     if load.as_ref().is_some_and(|command| command.0.is_empty()) {
         return Err(Failure::usage("--load: the command is empty"));
     }
@@ -36,7 +37,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         Some(command) => command.0,
         // A dump cannot become another volume, or choose its node.
         None if new_name.is_some() || to.is_some() => Vec::new(),
-        None => stored_load_command(context, &name, &snapshot, &known, &store).await?,
+        None => stored_load_command(context, &name, &snapshot, &row, &store).await?,
     };
     if !load_command.is_empty() && new_name.is_none() {
         let volumes = context.client.list_volumes().await?;
@@ -61,7 +62,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     };
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {
-        steps::name_completed(context, volume, &steps::users_of(context, volume).await?).await?;
+        let volumes = context.client.list_volumes().await?;
+        let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
+        steps::name_completed(context, volume, &users).await?;
     }
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
@@ -90,14 +93,13 @@ async fn stored_load_command(
     context: &CommandContext,
     name: &str,
     snapshot: &str,
-    known: &BackupSettings,
+    row: &VolumeBackups,
     store: &BackupStore,
 ) -> Result<Vec<String>, Failure> {
-    if known.load_command.is_empty() {
+    let Some(known) = row.settings.as_ref().filter(|known| !known.load_command.is_empty()) else {
         return Ok(Vec::new());
-    }
+    };
     let backups = read_store(context, name, None, store.clone()).await?;
-    let row = backup::stored(&context.client, name).await?.unwrap_or_default();
     // The node prefers the saved life, and leaves out what a failed backup has left after the last one.
     let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));

@@ -3,7 +3,7 @@
 
 use goat_core::model::{RestartCondition, TaskState};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ListTasksRequest, ServiceReply};
+use goat_proto::v1::{ListTasksRequest, ServiceReply, Volume};
 
 use crate::cli::ConvergeFlags;
 use crate::cmd::restore::current_services;
@@ -86,14 +86,12 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
 }
 
 /// Returns the services that mount a volume, whether or not they have tasks.
-pub(super) async fn services_of(context: &CommandContext, name: &str) -> Result<Vec<String>, Failure> {
-    let volumes = context.client.list_volumes().await?;
-    Ok(volumes.into_iter().find(|it| it.name == name && !it.is_spare).unwrap_or_default().services)
+pub(super) fn services_of<'a>(volumes: &'a [Volume], name: &str) -> &'a [String] {
+    volumes.iter().find(|it| it.name == name && !it.is_spare).map_or(&[], |it| &it.services)
 }
 
-/// Like [`services_of`], with the other services of their stacks. A migration reaches a database without its volume.
-pub(super) async fn users_of(context: &CommandContext, name: &str) -> Result<Vec<String>, Failure> {
-    let mounting = services_of(context, name).await?;
+/// Returns these services, and the others of their stacks. A migration reaches a database without its volume.
+pub(super) async fn with_their_stacks(context: &CommandContext, mounting: &[String]) -> Result<Vec<String>, Failure> {
     let services = current_services(context).await?;
     let specs = || services.iter().map(|service| &service.spec);
     let stacks: Vec<_> = specs().filter(|spec| mounting.contains(&spec.name)).filter_map(|spec| spec.stack()).collect();
