@@ -8,6 +8,7 @@ import tarfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from support.programs import (
     ProgramError,
@@ -200,6 +201,12 @@ class Cluster:
                 tar.addfile(link)
         for worker in WORKERS:
             self.docker(worker, f"/images/create?fromSrc=-&repo={name}", "-X", "POST", "-T", archive)
+
+    def add_image_with_volumes(self, name: str, *targets: str) -> None:
+        """Gives each worker the image that was added last, under another name and with declared volumes."""
+        changes = quote(" ".join(["VOLUME", *targets]))
+        for worker in WORKERS:
+            self.docker(worker, f"/images/create?fromSrc=-&repo={name}&changes={changes}", "-X", "POST", "-T", self.root / "image.tar")
 
     def in_switch(self) -> list[object]:
         """Returns the beginning of a command that reaches the published ports of all daemons. wN has the address 192.0.2.N."""

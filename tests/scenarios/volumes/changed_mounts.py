@@ -6,9 +6,8 @@ import os
 import shutil
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from urllib.parse import quote
 
 import pytest
 from support.cluster import WORKERS, Cluster
@@ -63,34 +62,32 @@ def test_a_renamed_service_writes_only_after_the_old_one(project: Project, optio
     assert writers_in_turn(project, "postgres") == ["db", "postgres"]
 
 
+def assert_rename_waits_for_migration(project: Project, write: Callable[[str, str], None], mended: str) -> None:
+    """`write` gets the key of the service, and the command of its migration."""
+    write("web", "true")
+    project.apply()
+    write("app", "false")
+    expect(project.refusal("--prune"), "not applied")
+    assert writers_in_turn(project, "web") == ["web"]
+    write("app", mended)
+    project.apply("--prune")
+    assert writers_in_turn(project, "app") == ["web", "app"]
+
+
 def test_a_renamed_service_runs_on_if_the_migration_of_its_new_name_fails(project: Project) -> None:
     def write(key: str, migration: str) -> None:
         migrated = {"migrate": {"condition": "service_completed_successfully"}}
         web = writer(key, "data:/data") | {"depends_on": migrated}
         project.write({key: web, "migrate": service(script=migration, restart="no")}, volumes={"data": {}})
 
-    write("web", "true")
-    project.apply()
-    write("app", "false")
-    expect(project.refusal("--prune"), "not applied")
-    assert writers_in_turn(project, "web") == ["web"]
-    write("app", "echo mended")
-    project.apply("--prune")
-    assert writers_in_turn(project, "app") == ["web", "app"]
+    assert_rename_waits_for_migration(project, write, mended="echo mended")
 
 
 def test_a_renamed_service_runs_on_if_its_step_fails(cluster: Cluster, project: Project) -> None:
     def write(key: str, step: str) -> None:
         project.write({key: writer(key, "data:/data") | {"pre_start": [{"command": [step]}]}}, volumes={"data": {}})
 
-    write("web", "true")
-    project.apply()
-    write("app", "false")
-    expect(project.refusal("--prune"), "not applied")
-    assert writers_in_turn(project, "web") == ["web"]
-    write("app", "true")
-    project.apply("--prune")
-    assert writers_in_turn(project, "app") == ["web", "app"]
+    assert_rename_waits_for_migration(project, write, mended="true")
     cluster.goatctl("service", "scale", f"{project.name}-app", 0)
     write("site", "true")
     expect(project.apply("--prune", "--dry-run"), "the replicas change from 0")
@@ -313,14 +310,8 @@ def test_a_drain_in_a_script_warns_and_goes_on(cluster: Cluster) -> None:
     assert not cluster.running("pg")
 
 
-def add_image_with_volume(cluster: Cluster, name: str, path: str) -> None:
-    for worker in WORKERS:
-        query = f"fromSrc=-&repo={name}&changes={quote(f'VOLUME {path}')}"
-        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
-
-
 def test_a_move_drops_no_files_of_a_task_that_only_shares_a_namespace(cluster: Cluster, project: Project) -> None:
-    add_image_with_volume(cluster, "cache", "/data")
+    cluster.add_image_with_volumes("cache", "/data")
     project.write({"app": service("data:/data"), "cache": service(image="cache", network_mode="service:app")}, volumes={"data": {}})
     project.apply()
     name = f"{project.name}-cache"
@@ -334,7 +325,7 @@ def test_a_move_drops_no_files_of_a_task_that_only_shares_a_namespace(cluster: C
 
 
 def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Cluster, project: Project, directory: Path) -> None:
-    add_image_with_volume(cluster, "declaring", "/data")
+    cluster.add_image_with_volumes("declaring", "/data")
     project.write({"db": service(image="declaring")})
     project.apply()
     name = f"{project.name}-db"
@@ -351,7 +342,7 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
 
 
 def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
-    add_image_with_volume(cluster, "nested", "/data/rows")
+    cluster.add_image_with_volumes("nested", "/data/rows")
     volumes: dict[str, object] = {"data": {}, "inner": {}}
     project.write({"db": service("data:/data")}, volumes=volumes)
     project.apply()

@@ -81,9 +81,7 @@ def test_a_backup_does_not_drop_an_anonymous_volume(cluster: Cluster, directory:
 
 
 def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluster: Cluster, directory: Path) -> None:
-    for worker in WORKERS:
-        query = f"fromSrc=-&repo=declaring&changes={quote('VOLUME /data/rows /tmp /unused')}"
-        cluster.docker(worker, f"/images/create?{query}", "-X", "POST", "-T", cluster.root / "image.tar")
+    cluster.add_image_with_volumes("declaring", "/data/rows", "/tmp", "/unused")
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     cluster.goatctl("service", "update", "db", "--image", "declaring", "--no-resolve-image", "--monitor", "0")
     wait_until("the node has reported the image", lambda: "/data/rows" in cluster.attempt("service", "scale", "db", "1").stderr)
