@@ -23,8 +23,8 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     };
     let mut changes: Vec<_> = specs.filter_map(|spec| Some((before(spec)?, spec))).collect();
     // A step has the mounts of its owner, and no task that could keep data.
-    let is_step = |name: &String| comparison.current.iter().any(|other| other.spec.placement.after.contains(name));
-    changes.retain(|(before, _)| before.mode != (Mode::Replicated { replicas: 0 }) && !is_step(&before.name));
+    changes
+        .retain(|(before, _)| before.mode != (Mode::Replicated { replicas: 0 }) && !comparison.is_step(&before.name));
     if changes.is_empty() {
         return Ok(());
     }

@@ -66,6 +66,11 @@ impl Comparison<'_> {
         left.filter_map(|it| current_spec(self.current, &it.name))
     }
 
+    /// Whether a present service waits for this one to complete.
+    pub fn is_step(&self, name: &String) -> bool {
+        self.current.iter().any(|owner| owner.spec.placement.after.contains(name))
+    }
+
     fn is_pruned(&self, name: &str) -> bool {
         self.planned.iter().any(|it| it.name == name && matches!(it.effect, Effect::Removed))
     }
@@ -84,7 +89,11 @@ impl Comparison<'_> {
                 && at_targets().any(|mount| !self.is_still_used(mount, old));
             (leaves_data || (is_same_program && sources > 0)).then(|| (is_same_program, sources, at_targets().count()))
         };
-        self.left().filter(|old| likeness(old).is_some()).max_by_key(likeness)
+        // A step has the program and the mounts of its owner, so only their roles tell them apart.
+        let is_step = self.planned.iter().any(|owner| owner.after.contains(&spec.name));
+        self.left()
+            .filter(|old| likeness(old).is_some())
+            .max_by_key(|old| (likeness(old), self.is_step(&old.name) == is_step))
     }
 
     /// Whether a service of the file goes on with some data of `old`. A reader does not, nor another program that had it before, such
