@@ -192,3 +192,54 @@ def test_a_dump_is_loaded_on_an_empty_machine_with_the_name_of_the_lost_one(clus
     cluster.wait_until_ready()
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert rows_of(cluster) == "rows"
+
+
+def delete_by_hand(cluster: Cluster, home: str) -> None:
+    cluster.goatctl("service", "scale", "db", 0)
+    wait_until("the agent has removed its containers", lambda: json.loads(cluster.docker(home, "/containers/json?all=1")) == [])
+    cluster.docker(home, "/volumes/data", "-X", "DELETE")
+
+
+@pytest.mark.parametrize("first_user", ["task", "move"])
+def test_a_substitute_with_files_is_other_data(cluster: Cluster, directory: Path, first_user: str) -> None:
+    source = create_database(cluster)
+    home = other_than(source)
+    cluster.goatctl(*backup(directory, "--stop", "--keep-last", 1))
+    cluster.goatctl("volume", "move", "data", "--to", home, "--monitor", "0")
+    delete_by_hand(cluster, home)
+    cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')
+    (cluster.files("data") / "db").write_text("other")
+    expect(cluster.refusal("volume", "rm", "data", "--node", source), "created again")
+    assert [row["missing"] for row in cluster.read("volume", "ls") if row["node"] == home] == [True]
+    if first_user == "task":
+        cluster.goatctl("service", "scale", "db", 1, "--monitor", "0")
+    else:
+        expect(cluster.refusal("volume", "move", "data", "--to", source, "--force"), "created again")
+    wait_until("status names the earlier copy", lambda: f"{source} has an unused copy of data" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    assert (cluster.files("data", source) / "db").read_text() == "rows"
+
+
+def test_a_reader_does_not_create_the_volume_that_a_database_misses(cluster: Cluster) -> None:
+    home = create_database(cluster)
+    delete_by_hand(cluster, home)
+    expect(cluster.goatctl("volume", "ls"), "missing")
+    reading = ["--mount", "data:/data:ro", "--allow-empty-volumes", "--constraint", f"node.name=={home}", "--replicas", 0]
+    cluster.create_container_service("reader", ":", *reading)
+    for name in ("reader", "db"):
+        expect(cluster.refusal("service", "scale", name, 1), "is gone")
+    cluster.remove_services()
+
+
+def test_an_empty_substitute_is_not_taken_for_the_volume_of_another_program(cluster: Cluster, directory: Path) -> None:
+    cluster.docker("w1", "/volumes/create", "--json", '{"Name": "data"}')
+    (cluster.files("data", "w1") / "db").write_text("rows")
+    project = Project(cluster, directory, "shop")
+    project.write({"db": service("data:/data")}, volumes={"data": {"external": True}})
+    project.apply()
+    cluster.goatctl(*backup(directory, "--pause"))
+    cluster.remove_services()
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--replicas", 0)
+    delete_by_hand(cluster, "w1")
+    cluster.docker("w1", "/volumes/create", "--json", '{"Name": "data"}')
+    expect(cluster.refusal("service", "scale", "db", 1), "was replaced by an empty one")
