@@ -134,6 +134,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         created_at_ms: row.created_at_ms,
         life: row.life().to_string(),
         is_spare: row.is_spare && has_copy_in_use,
+        is_marked: row.is_marked,
         is_left_over: row.is_spare && !has_copy_in_use,
         is_older_than_backup: state.is_older_than_backup(row) && !row.has_own_data(),
         is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),

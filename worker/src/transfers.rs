@@ -43,7 +43,7 @@ use goat_core::model::volume::is_volume_name;
 use goat_core::model::{Driver, TransferId};
 use goat_proto::convert;
 use goat_proto::v1::transfer_order::Work;
-use goat_proto::v1::{BackupList, TransferOrder, TransferOrders, VolumeSizes};
+use goat_proto::v1::{BackupList, TransferOrder, TransferOrders};
 use goat_system::backoff::Backoff;
 use goat_tls::Connector;
 use parking_lot::Mutex;
@@ -124,7 +124,7 @@ impl Transfers {
     /// Returns the sizes of some volumes, as an encoded `VolumeSizes`.
     pub async fn measure_volumes(&self, mut names: Vec<String>) -> Result<Vec<u8>, String> {
         names.retain(|name| is_volume_name(name));
-        Ok(prost::Message::encode_to_vec(&VolumeSizes { bytes: sizes::measure(self.machine()?, &names).await }))
+        Ok(prost::Message::encode_to_vec(&sizes::measure(self.machine()?, &names).await))
     }
 
     /// Returns a tar archive of a volume.

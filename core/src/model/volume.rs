@@ -74,6 +74,10 @@ pub struct Volume {
     /// The last version at which managers have chosen this copy, for a task or in a transfer; 0 if none is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_use: Version,
+    /// Whether the node has reported a label or a record of GOAT with this copy. Docker deletes those with the volume, so one
+    /// without any is a substitute that a person has created since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_marked: bool,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -92,6 +96,21 @@ pub struct FoundVolume {
     /// The fencing token of the last task that was tied to this copy; 0 if the node has recorded none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_use: Version,
+    /// See [`Volume::is_marked`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_marked: bool,
+}
+
+impl FoundVolume {
+    /// Returns the parts that formats before [`LIVES_FORMAT`](crate::codec::LIVES_FORMAT) can hold.
+    #[must_use]
+    pub fn without_records(&self) -> Self {
+        Self { life: None, last_use: Version(0), is_marked: false, ..self.clone() }
+    }
+
+    pub const fn has_records(&self) -> bool {
+        self.life.is_some() || self.last_use.0 > 0 || self.is_marked
+    }
 }
 
 /// Data that a task must find on its node.
@@ -101,8 +120,8 @@ pub struct RequiredData {
     pub source: String,
     /// The name of the node on which the data was seen.
     pub node_name: String,
-    /// When the volume was recorded (Unix ms); 0 for a path, and for data without a life of its own.
-    pub life_since_ms: u64,
+    /// See [`Volume::is_marked`]; `false` for a path.
+    pub is_marked: bool,
 }
 
 /// Returns the name under which a path with data of a service is recorded. Two services may use one path on different nodes.
@@ -132,6 +151,7 @@ impl Volume {
             is_diverged: false,
             is_untied: false,
             last_use: Version(0),
+            is_marked: false,
         }
     }
 

@@ -195,7 +195,7 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
-        if self.life.is_some() || self.is_diverged || self.is_untied || self.last_use.0 > 0 {
+        if self.life.is_some() || self.is_diverged || self.is_untied || self.last_use.0 > 0 || self.is_marked {
             return LIVES_FORMAT;
         }
         let is_path = volume::split_path_record(&self.name).is_some();
@@ -257,11 +257,7 @@ impl Versioned for Action {
             Action::ChangeWebhook(change) => change.format(),
             #[cfg(debug_assertions)]
             Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ReportVolumes { found, .. }
-                if found.iter().any(|found| found.life.is_some() || found.last_use.0 > 0) =>
-            {
-                LIVES_FORMAT
-            }
+            Action::ReportVolumes { found, .. } if found.iter().any(volume::FoundVolume::has_records) => LIVES_FORMAT,
             Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::GiveUpUnleased { .. } => {
                 SAFETY_FORMAT
             }

@@ -165,28 +165,41 @@ fn location(state: &State, row: &Volume) -> String {
 /// Returns the data that must be on the node of a task before the task starts there.
 pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
     let (Some(spec), Some(service)) = (state.spec_of(task), state.service(task.service)) else { return Vec::new() };
+    let is_checked = state.format() >= SAFETY_FORMAT && task.state < TaskState::Running;
+    let Some(node) = task.node.and_then(|id| state.node(id)).filter(|_| is_checked) else { return Vec::new() };
     // The placement can change without a new task.
-    let is_checked = state.format() >= SAFETY_FORMAT && !service.spec.placement.allow_empty_volumes;
-    let Some(node) = task.node.and_then(|id| state.node(id)).filter(|_| is_checked && task.state < TaskState::Running)
-    else {
-        return Vec::new();
-    };
-    let volumes = volume::lasting_mounts(spec).filter_map(|mount| {
+    let needs_data = !service.spec.placement.allow_empty_volumes;
+    let volumes = volume::local_mounts(spec).filter_map(|mount| {
         let row = state.volumes.get(&volume::name_of(mount, spec, task, Some(node)), node.id)?;
         let has_existed = !row.is_unconfirmed && row.claimed_by != Some(task.id);
-        let life_since_ms = if row.life() == LifeId::ADOPTED { 0 } else { row.created_at_ms };
-        has_existed.then(|| RequiredData { source: row.name.clone(), node_name: node.name.clone(), life_since_ms })
+        let is_lasting = needs_data && volume::lasting_mounts(spec).any(|lasting| lasting == mount);
+        // A task that may start empty would create the volume, and the service that needs its data would then accept it.
+        let is_required = has_existed && (is_lasting || ties_other_service(state, row, service));
+        is_required.then(|| RequiredData {
+            source: row.name.clone(),
+            node_name: node.name.clone(),
+            is_marked: row.is_marked,
+        })
     });
-    let paths = volume::path_mounts(spec).filter(|_| state.guards_data_of(service)).filter_map(|mount| {
+    let paths = volume::path_mounts(spec).filter(|_| needs_data && state.guards_data_of(service)).filter_map(|mount| {
         let source = volume::name_of(mount, spec, task, None);
         // A program may empty its own directory.
         if state.volumes.get(&volume::path_record(&source, &spec.name), node.id).is_some() {
             return None;
         }
         let node_name = state.volumes.unused_paths(state, task, spec, mount).first()?.node_name.clone();
-        Some(RequiredData { source, node_name, life_since_ms: 0 })
+        Some(RequiredData { source, node_name, is_marked: false })
     });
     volumes.chain(paths).collect()
+}
+
+/// Whether the tasks of another service run only with this copy.
+fn ties_other_service(state: &State, copy: &Volume, own: &Service) -> bool {
+    let is_tied =
+        |spec: &ServiceSpec| volume::binding_mounts(spec).any(|it| volume::may_be_named(it, spec, &copy.name));
+    state.format() >= LIVES_FORMAT
+        && !copy.is_untied
+        && state.services().any(|other| other.id != own.id && !other.removed && is_tied(&other.spec))
 }
 
 /// Returns the lives that a task's worker gives to the volumes with which the task starts empty.

@@ -57,11 +57,13 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
         match context.client.operate(request, NodeOperationsClient::find_volumes).await {
             Ok(found) if found.volumes.contains(name) => {
                 let sizes = sizes::measure(&context.client, &[spare.clone(), home.clone()]).await;
-                let is_empty = |copy: &Volume| sizes.get(&(copy.node_id.clone(), name.clone())) == Some(&0);
-                if !is_empty(home) || is_empty(spare) {
+                if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
+                    "has only an empty one".into()
+                } else if sizes.is_missing(home) {
+                    "has one that was deleted and created again".into()
+                } else {
                     return Ok(());
                 }
-                "has only an empty one".into()
             }
             Ok(_) => "no longer has it".into(),
             Err(failure) => format!("could not be asked: {}", failure.message),
@@ -145,7 +147,11 @@ fn life_text(life: &str) -> String {
 
 async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
     let sizes = sizes::measure(&context.client, volumes).await;
-    let size = |volume: &Volume| sizes.get(&(volume.node_id.clone(), volume.name.clone())).copied();
+    let size = |volume: &Volume| match (sizes.is_missing(volume), sizes.bytes_of(volume)) {
+        (true, Some(bytes)) => format!("{} (replaced)", format_bytes(bytes)),
+        (true, None) => "missing".into(),
+        (false, bytes) => bytes.map_or("-".into(), format_bytes),
+    };
     let state =
         |volume: &Volume| if volume.node_state.is_empty() { "removed".to_owned() } else { volume.node_state.clone() };
     let to_json = |volume: &Volume| {
@@ -158,7 +164,8 @@ async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failu
             "services": volume.services,
             "spare": volume.is_spare,
             "life": non_empty(&volume.life),
-            "size_bytes": size(volume),
+            "size_bytes": sizes.bytes_of(volume),
+            "missing": sizes.is_missing(volume),
         })
     };
     let row = |volume: &Volume| {
@@ -167,7 +174,7 @@ async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failu
             volume.node.clone(),
             state(volume),
             age(volume.created_at_ms),
-            size(volume).map_or("-".into(), format_bytes),
+            size(volume),
             life_text(&volume.life),
             if volume.is_spare { "- (an earlier copy)".into() } else { or_dash(&volume.services.join(", ")) },
         ]

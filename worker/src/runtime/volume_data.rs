@@ -18,6 +18,8 @@ pub struct LocalVolume {
     pub transfer: Option<TransferId>,
     /// Whether a person has created it, and nothing shows that GOAT has used it.
     pub is_unmarked: bool,
+    /// The life that this node has recorded with it.
+    pub life: Option<LifeId>,
 }
 
 /// A running container that mounts a volume.

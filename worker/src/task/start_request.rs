@@ -81,7 +81,7 @@ impl StartRequest {
                 self.required_data.push(goat_proto::v1::RequiredData {
                     source,
                     node: self.node.clone(),
-                    life_since_ms: 0,
+                    is_marked: false,
                 });
             }
         }

@@ -49,6 +49,7 @@ pub(super) async fn run(
     let tags = origin.tags();
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
+            substitutes::check(job.machine, order, name, backup.is_confirmed).await?;
             if !matches!(method, BackupMethod::Dump { .. }) {
                 check_is_restorable(job, name).await?;
                 job.machine.check_no_foreign_writer(name).await?;
@@ -118,7 +119,6 @@ async fn open_store(
             newer.id
         )));
     }
-    substitutes::check_backup(job, order, name, last.is_some()).await?;
     check_store(job, restic, false).await
 }
 

@@ -1,9 +1,11 @@
 //! Measures the space that volumes take on the disk.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+
+use goat_proto::v1::VolumeSizes;
 
 use super::job::{Machine, blocking};
 
@@ -14,15 +16,23 @@ const BLOCK_BYTES: u64 = 512;
 
 /// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
 /// does not hide all others.
-pub(super) async fn measure(machine: &Machine, names: &[String]) -> HashMap<String, u64> {
+pub(super) async fn measure(machine: &Machine, names: &[String]) -> VolumeSizes {
     let end = Instant::now() + TIME_LIMIT;
-    let mut sizes = HashMap::new();
+    let mut sizes = VolumeSizes::default();
     for (index, name) in names.iter().enumerate().take_while(|_| Instant::now() < end) {
-        let Ok((_, dir)) = machine.volume(name).await else { continue };
+        let Ok(found) = machine.volumes().find_volume(name).await else { continue };
+        let Some(volume) = found else {
+            sizes.absent.push(name.clone());
+            continue;
+        };
+        if volume.is_unmarked {
+            sizes.unmarked.push(name.clone());
+        }
+        let Some(dir) = volume.dir else { continue };
         let is_last = index + 1 == names.len();
         let deadline = if is_last { end } else { end - end.saturating_duration_since(Instant::now()) / 2 };
         if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline))).await {
-            sizes.insert(name.clone(), bytes);
+            sizes.bytes.insert(name.clone(), bytes);
         }
     }
     sizes

@@ -114,7 +114,7 @@ impl Source {
         if selection.is_final {
             machine.check_unwritten(name).await.map_err(status)?;
         } else if let Some(order) = self.order_of(selection) {
-            substitutes::check(machine, &order, name).await.map_err(status)?;
+            substitutes::check(machine, &order, name, false).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))

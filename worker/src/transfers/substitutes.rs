@@ -1,48 +1,40 @@
-//! Volumes that a person has created in place of one with a life. They have no mark, so no report tells the managers of the change.
+//! Volumes that a person has created in place of one with a mark. No transfer takes an empty one. One with files, which the person
+//! may have put back, begins another life.
 
-use std::path::PathBuf;
-
-use goat_core::model::LifeId;
-use goat_core::model::backup::empty_start_text;
+use goat_core::model::{LifeId, TransferId};
 use goat_proto::v1::TransferOrder;
 
-use super::job::{Error, Job, Machine, life_of};
+use super::job::{Error, Machine, dir_of, life_of};
 
-/// Returns the directory of a volume that should have a mark, and has none.
-async fn find(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Option<PathBuf>, Error> {
-    if life_of(order, name).is_none_or(|life| life == LifeId::ADOPTED) {
-        return Ok(None);
-    }
-    let unmarked = machine.volumes().find_volume(name).await?.filter(|volume| volume.is_unmarked);
-    // An agent that cannot see Docker's files marks no volume, and can still save a dump.
-    Ok(unmarked.and_then(|volume| volume.dir).filter(|dir| dir.exists()))
-}
-
-/// Refuses an empty substitute. Returns whether the volume is one with files, which a person may have put back.
-pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<bool, Error> {
-    let Some(dir) = find(machine, order, name).await? else { return Ok(false) };
-    if dir.read_dir()?.next().is_some() {
-        return Ok(true);
-    }
-    Err(Error::permanent(format!(
-        "the volume {name} was replaced by an empty one on its node; restore it, or give it up with `goatctl volume rm --forget {name}`"
-    )))
-}
-
-/// Begins another life with a substitute if the store has backups of the present one, which its own must not displace.
-pub(super) async fn check_backup(
-    job: &Job<'_>,
+/// Refuses a substitute, unless it has files and a user has said that they are right.
+pub(super) async fn check(
+    machine: &Machine,
     order: &TransferOrder,
     name: &str,
-    has_backups: bool,
+    is_confirmed: bool,
 ) -> Result<(), Error> {
-    if !check(job.machine, order, name).await? {
+    let Ok(transfer) = order.id.parse::<TransferId>() else { return Ok(()) };
+    let Some(volume) = machine.volumes().find_volume(name).await? else { return Ok(()) };
+    let new_life = LifeId::beginning_with(transfer.bits(), name);
+    if volume.is_unmarked && order.marked_volumes.iter().any(|marked| marked == name) {
+        if dir_of(name, volume)?.read_dir()?.next().is_none() {
+            return Err(Error::permanent(format!(
+                "the volume {name} was replaced by an empty one on its node; restore it, or give it up with `goatctl volume rm --forget {name}`"
+            )));
+        }
+        machine.volumes().set_life(name, new_life).await?;
+    } else if volume.life != Some(new_life) {
         return Ok(());
     }
-    if has_backups {
-        job.machine.set_life(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
-        return Err(Error::permanent(empty_start_text(name)));
+    // Until the managers know the new life, this transfer or its repetition would pass the files off as the old data.
+    if life_of(order, name) != Some(new_life) {
+        return Err(Error::passing(format!("the managers do not know yet that {name} was created again")));
     }
-    job.machine.set_life(name, life_of(order, name)).await;
-    Ok(())
+    if is_confirmed {
+        return Ok(());
+    }
+    Err(Error::permanent(format!(
+        "the volume {name} was deleted on its node and created again, so it may lack the earlier data; if its files are right, repeat \
+         the command, a backup with --confirm"
+    )))
 }

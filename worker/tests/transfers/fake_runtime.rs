@@ -35,7 +35,7 @@ impl FakeRuntime {
         let create = || {
             let dir = self.root.join("volumes").join(name);
             fs::create_dir_all(&dir).expect("created");
-            LocalVolume { dir: Some(dir), labels, transfer, is_unmarked: false }
+            LocalVolume { dir: Some(dir), labels, transfer, is_unmarked: false, life: None }
         };
         self.volumes.lock().entry(name.to_owned()).or_insert_with(create).clone()
     }

@@ -65,7 +65,9 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     if let Some(row) = state.volumes.get(&found.name, node.id) {
         let names_life = life_after(state, row, found) != row.life;
         let names_use = use_of(state, found) > row.last_use;
-        return if row.is_unconfirmed || names_life || names_use { Some(Effect::Confirm(row.clone())) } else { None };
+        let names_mark = found.is_marked && !row.is_marked;
+        let has_news = row.is_unconfirmed || names_life || names_use || names_mark;
+        return has_news.then(|| Effect::Confirm(row.clone()));
     }
     // A volume without a creator is not this cluster's.
     let creator = found.creator?;
@@ -86,9 +88,26 @@ fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId
         // Only a task that was placed after the switch of copies can have left that use.
         let has_switched = transfer.phase == TransferPhase::Done && transfer.work.kind().properties().places_volumes;
         let is_report_newer = has_switched && use_of(state, found) >= row.last_use.max(Version(1));
-        transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row && !is_row_newer && !is_report_newer
+        let sets_life = transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row;
+        sets_life && !is_row_newer && !is_report_newer && !has_begun_after(state, transfer, found)
     };
     if state.transfers().any(has_set_life) { row.life.or(found.life) } else { found.life }
+}
+
+/// Whether a task or a transfer that came after the end of this transfer has begun the reported life.
+fn has_begun_after(state: &State, ended: &Transfer, found: &FoundVolume) -> bool {
+    let tasks = state.tasks_of_node(ended.node).map(|task| (task.id.bits(), task.created_at_ms));
+    let others = state.transfers().filter(|other| other.id != ended.id).map(|it| (it.id.bits(), it.started_at_ms));
+    let mut later = tasks.chain(others).filter(|(_, at_ms)| !ended.is_active() && *at_ms > ended.phase_since_ms);
+    later.any(|(seed, _)| found.life == Some(LifeId::beginning_with(seed, &found.name)))
+}
+
+/// Records that the spare copies have data of their own, since the copy that was made from them has begun another life.
+fn part_from_spares(apply: &mut Apply<'_>, before: &Volume) {
+    let spares = apply.state.volumes.copies(before.name.clone()).filter(|it| it.is_spare && it.life() == before.life());
+    for spare in spares.cloned().collect::<Vec<_>>() {
+        volumes::put(apply.state, apply.rows, Volume { is_diverged: true, ..spare });
+    }
 }
 
 pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found: &[FoundVolume]) -> ApplyResult {
@@ -110,7 +129,13 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 affects_placement = true;
                 Volume { life: life_after(apply.state, &former, found), ..confirmed(former) }
             }
-            Some(Effect::Confirm(row)) => Volume { life: life_after(apply.state, &row, found), ..confirmed(row) },
+            Some(Effect::Confirm(row)) => {
+                let life = life_after(apply.state, &row, found);
+                if life.is_some_and(|life| life != row.life()) && !row.is_spare {
+                    part_from_spares(apply, &row);
+                }
+                Volume { life, ..confirmed(row) }
+            }
             Some(Effect::Add) => {
                 if !quota.take(apply, is_path) {
                     continue;
@@ -136,7 +161,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
             }
             None => continue,
         };
-        affects_placement |= put_with_use(apply, row, found);
+        affects_placement |= put_with_use(apply, Volume { is_marked: row.is_marked || found.is_marked, ..row }, found);
     }
     if affects_placement {
         // The planner tries pending tasks again after a change of a node.

@@ -235,10 +235,12 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     }
     let node_name = apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default();
     let last_use = if apply.state.format() >= LIVES_FORMAT { apply.version } else { Version(0) };
+    // A transfer marks each volume that it fills, also one that a person has created.
+    let is_marked = apply.state.volumes.get(name, node).is_some_and(|copy| copy.is_marked);
     volumes::put(
         apply.state,
         apply.rows,
-        Volume { life, last_use, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
+        Volume { life, last_use, is_marked, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
     );
 }
 

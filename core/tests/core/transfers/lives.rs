@@ -160,6 +160,20 @@ fn a_report_from_before_a_restore_does_not_take_its_life_back() {
 }
 
 #[test]
+fn a_life_that_a_later_transfer_begins_counts_right_after_a_restore() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(SOURCE, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.advance_clock(1);
+    let work =
+        TransferWork::Backup(leader.state.backups_of("data").expect("it has a schedule").settings.clone().into());
+    leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
+    let begun = LifeId::beginning_with(SECOND.bits(), "data");
+    report_life(&mut leader, SOURCE, begun);
+    assert_eq!(life(&leader), begun);
+}
+
+#[test]
 fn nothing_is_saved_after_a_load_that_has_broken_off() {
     for (phase, is_saved) in [(TransferPhase::Preparing, true), (TransferPhase::Copying, false)] {
         let mut leader = with_schedule(BackupMethod::Pause);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use goat_proto::v1::{MeasureVolumesRequest, Volume};
+use goat_proto::v1::{MeasureVolumesRequest, Volume, VolumeSizes};
 
 use crate::client::{Client, NodeOperationsClient};
 
@@ -14,8 +14,23 @@ const NODES_AT_ONCE: usize = 8;
 /// As many names fit into one request.
 const MAX_VOLUMES_PER_NODE: usize = 500;
 
-/// Returns the sizes by the id of the node and the name. A node that is slow, silent or older leaves its volumes without one.
-pub(super) async fn measure(client: &Client, volumes: &[Volume]) -> HashMap<(String, String), u64> {
+/// The answers, by the ids of the nodes.
+pub(super) struct Sizes(HashMap<String, VolumeSizes>);
+
+impl Sizes {
+    pub fn bytes_of(&self, copy: &Volume) -> Option<u64> {
+        self.0.get(&copy.node_id)?.bytes.get(&copy.name).copied()
+    }
+
+    /// Whether a person has deleted the copy, and perhaps created another volume with its name.
+    pub fn is_missing(&self, copy: &Volume) -> bool {
+        let lacks = |node: &VolumeSizes| node.absent.contains(&copy.name) || node.unmarked.contains(&copy.name);
+        copy.is_marked && self.0.get(&copy.node_id).is_some_and(lacks)
+    }
+}
+
+/// A node that is slow, silent or older leaves its volumes without a size.
+pub(super) async fn measure(client: &Client, volumes: &[Volume]) -> Sizes {
     let mut by_node: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     // A manager that names no life cannot relay the question.
     for volume in volumes.iter().filter(|volume| volume.node_state == "ready" && !volume.life.is_empty()) {
@@ -25,8 +40,8 @@ pub(super) async fn measure(client: &Client, volumes: &[Volume]) -> HashMap<(Str
         volumes.truncate(MAX_VOLUMES_PER_NODE);
         let request = MeasureVolumesRequest { node: node.into(), volumes };
         let sizes = client.operate(request, NodeOperationsClient::measure_volumes).await.unwrap_or_default();
-        stream::iter(Vec::from_iter(sizes.bytes.into_iter().map(|(name, bytes)| ((node.to_owned(), name), bytes))))
+        (node.to_owned(), sizes)
     };
-    let answers = stream::iter(by_node).map(ask).buffer_unordered(NODES_AT_ONCE).flatten();
-    answers.take_until(tokio::time::sleep(TIMEOUT)).collect().await
+    let answers = stream::iter(by_node).map(ask).buffer_unordered(NODES_AT_ONCE);
+    Sizes(answers.take_until(tokio::time::sleep(TIMEOUT)).collect().await)
 }

@@ -110,7 +110,7 @@ pub(super) fn in_format(mut inventory: Inventory, format: u8) -> Inventory {
 }
 
 /// Parses a report of volumes. Labels of another cluster count as none.
-pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) -> Result<Vec<FoundVolume>, Status> {
+pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<FoundVolume>, Status> {
     at_most("volumes", "volumes and paths", wire.volumes.len(), 2 * volume::MAX_REPORTED)?;
     let cluster = cluster.to_string();
     let parse = |found: v1::FoundVolume| {
@@ -128,10 +128,16 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId, format: u8) ->
             )));
         }
         let creator = found.node_id.parse().ok().filter(|_| found.cluster_id == cluster);
-        let life = found.life.parse().ok().filter(|_| format >= LIVES_FORMAT);
-        let has_use = format >= LIVES_FORMAT && found.last_use_cluster_id == cluster;
-        let last_use = Version(if has_use { found.last_use } else { 0 });
-        Ok(FoundVolume { name: found.name, creator, is_empty: found.is_empty, life, last_use })
+        let life = found.life.parse().ok();
+        let last_use = Version(if found.last_use_cluster_id == cluster { found.last_use } else { 0 });
+        Ok(FoundVolume {
+            name: found.name,
+            creator,
+            is_empty: found.is_empty,
+            life,
+            last_use,
+            is_marked: found.is_marked,
+        })
     };
     wire.volumes.into_iter().map(parse).collect()
 }

@@ -19,13 +19,15 @@ fn staging_name(transfer: TransferId) -> String {
 
 fn local(mut volume: Volume) -> LocalVolume {
     let transfer = volume.labels.get(labels::TRANSFER).and_then(|id| id.parse().ok());
-    let is_unmarked = volume_records::is_unmarked(&volume);
+    let is_unmarked = volume_records::unmarked_dir(&volume).is_some();
+    let life = volume_records::life_of(&volume);
     volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
     LocalVolume {
         dir: volume_records::plain_dir(&volume).map(Into::into),
         labels: volume.labels,
         transfer,
         is_unmarked,
+        life,
     }
 }
 

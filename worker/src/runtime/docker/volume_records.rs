@@ -7,7 +7,6 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 use bollard::models::Volume;
 use goat_core::model::{ClusterId, LifeId, NodeId, volume};
@@ -76,33 +75,34 @@ pub(super) fn last_use_of(volume: &Volume) -> Option<UseRecord> {
     read(volume, USE_FILE)
 }
 
-/// Whether GOAT has neither created the volume nor recorded anything with it.
-pub(super) fn is_unmarked(volume: &Volume) -> bool {
-    !volume.labels.contains_key(labels::NODE) && life_of(volume).is_none() && last_use_of(volume).is_none()
+/// Whether GOAT has created the volume, or recorded anything with it.
+pub(super) fn is_marked(volume: &Volume) -> bool {
+    volume.labels.contains_key(labels::NODE) || life_of(volume).is_some() || last_use_of(volume).is_some()
 }
 
-/// Whether a person has created this empty volume after a life began under its name (Unix ms; 0 for none). `docker run -v` is enough.
-pub(super) fn is_empty_substitute(volume: &Volume, life_since_ms: u64) -> bool {
-    let Some(dir) = plain_dir(volume).filter(|_| life_since_ms > 0 && is_unmarked(volume)) else { return false };
-    let created = dir.parent().and_then(|parent| parent.metadata().ok()?.modified().ok());
-    created.is_some_and(|at| at > UNIX_EPOCH + Duration::from_millis(life_since_ms)) && has_data(dir) == Some(false)
+/// Returns the directory of a volume that is known to have no mark. An agent that cannot see Docker's files knows that of none.
+pub(super) fn unmarked_dir(volume: &Volume) -> Option<&Path> {
+    plain_dir(volume).filter(|dir| !is_marked(volume) && dir.exists())
 }
 
 pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) -> Result<(), Error> {
     write(runtime, dir.with_file_name(LIFE_FILE), LifeRecord { life }).await
 }
 
-/// Gives a life to each empty volume that a person has created. It would otherwise pass for the data that its name has had before.
+/// Gives a life to each volume that a person has created, if it is empty or takes the place of a marked one. It would otherwise pass
+/// for the data that its name has had before.
 pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for (name, life) in &request.volume_lives {
         let Some(volume) = inspect(runtime, name).await?.filter(|it| !it.labels.contains_key(labels::NODE)) else {
             continue;
         };
         let Ok(life) = life.parse() else { continue };
+        let was_marked = request.required_data.iter().any(|data| data.source == *name && data.is_marked);
         let dir_if_new = move || {
-            plain_dir(&volume)
-                .filter(|dir| has_data(dir) == Some(false) && life_of(&volume).is_none())
-                .map(Path::to_owned)
+            let dir = plain_dir(&volume)?;
+            let is_substitute = was_marked && unmarked_dir(&volume).is_some();
+            let starts_empty = has_data(dir) == Some(false) && life_of(&volume).is_none();
+            (is_substitute || starts_empty).then(|| dir.to_owned())
         };
         if let Ok(Some(dir)) = tokio::task::spawn_blocking(dir_if_new).await
             && let Err(error) = set_life(runtime, &dir, life).await

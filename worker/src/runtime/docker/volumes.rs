@@ -99,7 +99,7 @@ pub(super) fn paths_label(request: &StartRequest) -> Option<(String, String)> {
 
 /// Checks that the task finds its data, and that no container of this machine's former identity still writes it.
 pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    for RequiredData { source, node, life_since_ms } in &request.required_data {
+    for RequiredData { source, node, is_marked } in &request.required_data {
         let service = &request.meta.service;
         let problem = if source.starts_with('/') {
             let path = source.clone();
@@ -118,7 +118,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         } else {
             let fate = match call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(source)).await? {
                 None => "is gone",
-                Some(found) if volume_records::is_empty_substitute(&found, *life_since_ms) => {
+                Some(found) if *is_marked && volume_records::unmarked_dir(&found).and_then(has_data) == Some(false) => {
                     "was replaced by an empty one"
                 }
                 Some(_) => continue,
@@ -270,6 +270,7 @@ fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
             life: volume_records::life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
             last_use: last_use.map_or(0, |record| record.fencing_token),
             last_use_cluster_id: last_use.map(|record| record.cluster.to_string()).unwrap_or_default(),
+            is_marked: volume_records::is_marked(&volume),
             name: volume.name,
             is_empty: false,
         }

@@ -204,11 +204,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.addresses = addresses_of(state, task).into_iter().map(Into::into).collect();
         let required = goat_core::state::required_data(state, task).into_iter();
         assignment.required_data = required
-            .map(|data| v1::RequiredData {
-                source: data.source,
-                node: data.node_name,
-                life_since_ms: data.life_since_ms,
-            })
+            .map(|data| v1::RequiredData { source: data.source, node: data.node_name, is_marked: data.is_marked })
             .collect();
         if let Some(version) = trace_links::causing_version(task, service) {
             assignment.traceparent = trace_links.assignment_header(version, &assignment.task_id).unwrap_or_default();

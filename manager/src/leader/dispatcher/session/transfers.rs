@@ -149,6 +149,8 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         ..v1::TransferOrder::default()
     };
     order.lives = lives(&group.view().read(), row).map(|(name, life)| (name.clone(), life.to_string())).collect();
+    let is_marked = |name: &&String| group.view().read().volumes().get(name, node).is_some_and(|copy| copy.is_marked);
+    order.marked_volumes = row.volumes.iter().filter(is_marked).cloned().collect();
     if !order.image_volumes.is_empty() && row.work.stops_tasks() {
         order.stopped_tasks =
             group.view().read().tasks_stopped_by(row).iter().map(|task| task.id.to_string()).collect();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::volume::{FoundVolume, split_path_record};
 use goat_core::state::command::{Action, split_by_size};
 use goat_core::state::is_new_volume;
@@ -34,8 +35,7 @@ pub(super) struct ReportedVolumes {
 /// Replaces the session's report.
 pub(super) fn receive(session: &Session<'_>, wire: v1::VolumeReport) -> Result<(), Status> {
     let group = &session.active.group;
-    *session.volumes.latest.lock() =
-        limits::volumes(wire, group.cluster_id(), group.view().directory().format())?.into();
+    *session.volumes.latest.lock() = limits::volumes(wire, group.cluster_id())?.into();
     session.volumes.has_changed.notify_one();
     Ok(())
 }
@@ -63,7 +63,11 @@ pub(super) async fn propose_news(session: &Session<'_>) -> Result<bool, SessionE
     let mut has_open = false;
     {
         let state = session.active.group.view().read();
-        for found in latest.iter() {
+        for whole in latest.iter() {
+            // The rest becomes news when the cluster has the format for it.
+            let part = (state.format() < LIVES_FORMAT && whole.has_records()).then(|| whole.without_records());
+            has_open |= part.is_some();
+            let found = part.as_ref().unwrap_or(whole);
             let is_settled = settled_before.contains(found);
             let is_empty_path = found.is_empty && split_path_record(&found.name).is_some();
             if !is_settled && is_new_volume(&state, node, found) {
