@@ -104,6 +104,17 @@ struct Agent {
     outbox: ReportQueue<TaskReport>,
     probed_ms: u64,
     is_probing: bool,
+    last_plan: Option<LastPlan>,
+}
+
+/// The last plan of an agent, with all of its inputs that are not constants.
+#[derive(Debug)]
+struct LastPlan {
+    assigned: Option<BTreeMap<TaskId, AssignedTask>>,
+    local: BTreeMap<TaskId, plan::LocalTask>,
+    lease: LeaseStatus,
+    has_watchdog: bool,
+    actions: Vec<plan::Action>,
 }
 
 #[derive(Debug)]
@@ -205,28 +216,49 @@ impl Machine {
     }
 
     /// Returns the actions that the real agent's planner decides on for this machine.
-    fn plan(&self, now_ms: u64) -> Vec<plan::Action> {
-        let Some(agent) = &self.agent else { return Vec::new() };
+    fn plan(&mut self, now_ms: u64) -> Vec<plan::Action> {
+        let lease = self.lease_status(now_ms);
+        let has_watchdog = self.has_watchdog;
+        let Some(agent) = &mut self.agent else { return Vec::new() };
         let to_assigned = |&Assignment { task, desired, on_disconnect, lease, .. }: &Assignment| {
             let on_disconnect = lease.policy.map_or(on_disconnect, |policy| policy.stricter(on_disconnect));
             (task, AssignedTask { desired, driver: Driver::Docker, on_disconnect, spec_error: None })
         };
-        let assigned: Option<BTreeMap<_, _>> =
-            agent.assigned.as_ref().map(|all| all.values().map(to_assigned).collect());
+        let assigned = agent.assigned.as_ref().map(|all| all.values().map(to_assigned));
         let local = self.local_tasks.iter().filter_map(|(task, local)| {
             let TrackedTask { state, activity, .. } = *local.tracked.as_ref()?;
             let LocalTask { on_disconnect, stop_grace_ms, .. } = *local;
             Some((*task, plan::LocalTask { state, activity, on_disconnect, stop_grace_ms }))
         });
-        plan::plan(&PlanInput {
+        // The planner is pure, and most turns only send a heartbeat or follow a grant.
+        if let Some(last) = &agent.last_plan
+            && last.lease == lease
+            && last.has_watchdog == has_watchdog
+            && last.assigned.is_some() == assigned.is_some()
+            && last.assigned.as_ref().zip(assigned.clone()).is_none_or(|(before, now)| has_entries(before, now))
+            && has_entries(&last.local, local.clone())
+        {
+            return last.actions.clone();
+        }
+        let assigned: Option<BTreeMap<_, _>> = assigned.map(Iterator::collect);
+        let local: BTreeMap<_, _> = local.collect();
+        let actions = plan::plan(&PlanInput {
             assigned: assigned.as_ref(),
-            local: &local.collect(),
+            local: &local,
             drivers: &[Driver::Docker].into(),
-            lease: self.lease_status(now_ms),
-            has_watchdog: self.has_watchdog,
+            lease,
+            has_watchdog,
             lease_stop_grace_ms: STOP_GRACE_MS,
-        })
+        });
+        agent.last_plan = Some(LastPlan { assigned, local, lease, has_watchdog, actions: actions.clone() });
+        actions
     }
+}
+
+/// Whether the map has exactly these entries, in this order.
+fn has_entries<T: PartialEq>(map: &BTreeMap<TaskId, T>, mut entries: impl Iterator<Item = (TaskId, T)>) -> bool {
+    map.iter().all(|(task, value)| entries.next().is_some_and(|other| other.0 == *task && other.1 == *value))
+        && entries.next().is_none()
 }
 
 impl Session {
@@ -250,6 +282,7 @@ impl Agent {
             outbox: ReportQueue::default(),
             probed_ms: 0,
             is_probing: false,
+            last_plan: None,
         }
     }
 }

@@ -177,7 +177,7 @@ fn handle_message(world: &mut World, worker: usize, connection: u32, message: Ma
         ManagerMessage::Peers(peers) => machine.peers = peers,
         ManagerMessage::Lease { sequence, ttl_ms } => {
             let sent_ms = open.sent.get(&sequence).copied();
-            open.sent = open.sent.split_off(&(sequence + 1));
+            open.sent.retain(|other, _| *other > sequence);
             if let Some(sent_ms) = sent_ms {
                 open.lease_sequence = open.lease_sequence.max(sequence);
                 accept_grant(world, worker, sent_ms, ttl_ms);
