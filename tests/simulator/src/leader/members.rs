@@ -39,23 +39,26 @@ pub(crate) fn update_membership(world: &mut World, manager: usize) {
 /// Raft's members by row id. `None` if a row is missing, because the state is outdated.
 fn raft_members(world: &World, manager: usize) -> Option<RaftMembers> {
     let state = &world.managers[manager].state;
-    let row_id = |index: usize| {
-        let rows = state.managers().filter(|row| manager_with_name(&row.name) == Some(index));
-        // The newest row with this name; older ones belong to removed managers.
-        rows.map(|row| row.id).max()
-    };
+    // The newest row with each name; older ones belong to removed managers.
+    let mut newest = [None::<u64>; MAX_MANAGERS];
+    for row in state.managers() {
+        if let Some(index) = manager_with_name(&row.name) {
+            newest[index] = newest[index].max(Some(row.id));
+        }
+    }
+    let row_id = |index: usize| newest[index];
     let row_ids =
         |members: &BTreeSet<usize>| members.iter().map(|index| row_id(*index)).collect::<Option<BTreeSet<u64>>>();
     let members = world.raft.voters.iter().chain(&world.raft.learners).copied();
-    let reached: BTreeSet<usize> = members.filter(|index| world.reaches(manager, *index)).collect();
+    let reached = members.filter(|index| world.reaches(manager, *index));
     let is_caught_up = |index: &usize| world.raft.log.len() - world.managers[*index].applied < 20;
     Some(RaftMembers {
         leader: row_id(manager)?,
         voters: row_ids(&world.raft.voters)?,
         learners: row_ids(&world.raft.learners)?,
         is_joint: false,
-        reachable: row_ids(&reached)?,
-        caught_up: row_ids(&reached.iter().copied().filter(is_caught_up).collect())?,
+        reachable: reached.clone().map(row_id).collect::<Option<_>>()?,
+        caught_up: reached.filter(is_caught_up).map(row_id).collect::<Option<_>>()?,
         // Addresses never change in the simulation.
         addresses: BTreeMap::new(),
     })
