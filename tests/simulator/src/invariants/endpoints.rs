@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use goat_core::endpoints::{EndpointTable, Entry, entry_at, receivers, table_of};
+use goat_core::endpoints::{EndpointTable, Entry, entries_in, entry_at, receivers, table_of};
 use goat_core::model::{NodeId, Task, TaskId, TaskState};
 use goat_core::routes::sites::routes_by_host;
 use goat_core::state::State;
@@ -44,23 +44,48 @@ pub(super) fn check(world: &mut World, changes: &ChangeSet) -> Option<String> {
     if let Some(problem) = check_routes(state, &mut world.coverage) {
         return Some(problem);
     }
-    // Nodes in the same networks get the same table.
-    let mut wanted: BTreeMap<Vec<&str>, EndpointTable> = BTreeMap::new();
+    check_tables(state, &history.tables)
+}
+
+/// A table consists of whole networks, so the entries of each network are derived and examined once for all nodes.
+fn check_tables(state: &State, tables: &BTreeMap<NodeId, EndpointTable>) -> Option<String> {
     let plan = state.address_plan();
-    history.tables.iter().find_map(|(node, table)| {
-        let networks = plan.gateways_of(*node).filter_map(|gateway| Some(plan.network_of(gateway)?.name.as_str()));
-        check_table(state, *node, table, wanted.entry(networks.collect()).or_insert_with(|| table_of(state, *node)))
-    })
+    let mut by_network: BTreeMap<Ipv4Addr, Vec<(Ipv4Addr, Entry)>> = BTreeMap::new();
+    let is_stale = |entry: &Entry| matches!(entry, Entry::Endpoint(endpoint) if is_gone(state, endpoint.task));
+    let mut has_stale_entry = false;
+    for (node, table) in tables {
+        let mut actual = table.iter();
+        let mut is_equal = true;
+        for network in plan.gateways_of(*node).filter_map(|gateway| plan.network_of(gateway)) {
+            let wanted = by_network.entry(network.subnet.network()).or_insert_with(|| {
+                let entries: Vec<_> = entries_in(state, network.addresses()).collect();
+                has_stale_entry |= entries.iter().any(|(_, entry)| is_stale(entry));
+                entries
+            });
+            is_equal &= wanted.iter().all(|(address, entry)| actual.next() == Some((address, entry)));
+        }
+        if (has_stale_entry || !is_equal || actual.next().is_some())
+            && let Some(problem) = check_table(state, *node, table, &table_of(state, *node))
+        {
+            return Some(problem);
+        }
+    }
+    None
+}
+
+fn is_gone(state: &State, task: TaskId) -> bool {
+    state.task(task).is_none_or(|task| task.fenced || task.state.is_terminal())
 }
 
 impl EndpointHistory {
     fn follow(&mut self, state: &State, changes: &ChangeSet, coverage: &mut Coverage) {
         for (nodes, addresses) in receivers(state, &changes.addresses) {
+            let entries: Vec<_> = addresses.iter().map(|address| (*address, entry_at(state, *address))).collect();
             for node in nodes {
                 let table = self.tables.entry(node).or_default();
-                for address in &addresses {
+                for (address, entry) in &entries {
                     table.remove(address);
-                    table.extend(entry_at(state, *address).map(|entry| (*address, entry)));
+                    table.extend(entry.clone().map(|entry| (*address, entry)));
                 }
             }
         }
@@ -106,7 +131,7 @@ impl EndpointHistory {
 fn check_table(state: &State, node: NodeId, table: &EndpointTable, wanted: &EndpointTable) -> Option<String> {
     for (address, entry) in table {
         let Entry::Endpoint(endpoint) = entry else { continue };
-        if state.task(endpoint.task).is_none_or(|task| task.fenced || task.state.is_terminal()) {
+        if is_gone(state, endpoint.task) {
             return Some(format!(
                 "{node} has the endpoint {address} of {}, which has ended or is fenced",
                 endpoint.task
@@ -122,7 +147,8 @@ fn check_table(state: &State, node: NodeId, table: &EndpointTable, wanted: &Endp
 
 fn check_routes(state: &State, coverage: &mut Coverage) -> Option<String> {
     let sites = routes_by_host(state);
-    for task in state.tasks().filter(|task| task.state == TaskState::Running) {
+    let has_routes = |task: &Task| state.spec_of(task).is_some_and(|spec| !spec.routing.routes.is_empty());
+    for task in state.tasks().filter(|task| task.state == TaskState::Running && has_routes(task)) {
         let Some(Entry::Endpoint(endpoint)) = task.addresses.last().and_then(|last| entry_at(state, *last)) else {
             continue;
         };
