@@ -98,7 +98,8 @@ struct Rows<'a> {
     nodes: BTreeMap<NodeId, &'a Node>,
     /// All tasks by slot. `check_slot` sorts each slot by attempt.
     by_slot: BTreeMap<(ServiceId, u32), Vec<&'a Task>>,
-    by_node: BTreeMap<NodeId, BTreeSet<TaskId>>,
+    /// Ordered by id, like the rows.
+    by_node: BTreeMap<NodeId, Vec<TaskId>>,
     /// Tasks that have a node and have not ended.
     holders: BTreeMap<NodeId, Vec<&'a Task>>,
 }
@@ -115,7 +116,7 @@ impl<'a> Rows<'a> {
         for task in state.tasks() {
             rows.by_slot.entry((task.service, task.slot)).or_default().push(task);
             if let Some(node) = task.node {
-                rows.by_node.entry(node).or_default().insert(task.id);
+                rows.by_node.entry(node).or_default().push(task.id);
                 if !has_ended(task) {
                     rows.holders.entry(node).or_default().push(task);
                 }

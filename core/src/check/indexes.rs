@@ -21,7 +21,7 @@ pub(super) fn check(state: &State, rows: &Rows<'_>, found: &mut Vec<Violation>) 
     if *state.tasks_by_state() != by_state {
         wrong("tasks by state".into());
     }
-    if !state.tasks().all(|task| state.task(task.id) == Some(task)) {
+    if !state.tasks().all(|task| state.task(task.id).is_some_and(|found| std::ptr::eq(found, task))) {
         wrong("tasks by id".into());
     }
 }
@@ -40,10 +40,11 @@ fn check_services(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)
         if state.service_by_name(&service.spec.name).map(|found| found.id) != Some(id) {
             wrong(format!("the name of service {id}"));
         }
-        let slots = rows.of_service(id);
-        let counted: Vec<(u32, Vec<TaskId>)> =
-            slots.map(|(slot, tasks)| (slot, tasks.iter().map(|task| task.id).collect())).collect();
-        if !state.slots(id).map(|(slot, tasks)| (slot, tasks.to_vec())).eq(counted) {
+        let mut indexed = state.slots(id);
+        let has_all = rows.of_service(id).all(|(slot, tasks)| {
+            indexed.next().is_some_and(|(other, ids)| other == slot && ids.iter().eq(tasks.iter().map(|task| &task.id)))
+        });
+        if !has_all || indexed.next().is_some() {
             wrong(format!("the slots of service {id}"));
         }
         let tasks = || rows.tasks_of(id);

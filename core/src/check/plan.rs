@@ -15,6 +15,9 @@ use crate::state::{Service, State};
 /// Checks a plan against the state that it was made on: no step may be stale or repeat another, and no resource may be
 /// allocated twice. O((rows + steps) log rows).
 pub fn check_plan(state: &State, plan: &Plan) -> Vec<Violation> {
+    if plan.steps.is_empty() {
+        return Vec::new();
+    }
     let tasks = state.tasks().map(|task| (task.id, task)).collect();
     let rows = Rows::new(state);
     let mut checker = PlanChecker {
