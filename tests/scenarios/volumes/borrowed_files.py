@@ -1,0 +1,58 @@
+"""Checks which sent files a directory has after the end of a task that is not restarted."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import Cluster, docker_cluster
+from support.programs import expect
+from support.sent_project import Project, service, step
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.docker
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(shared_cluster: Cluster) -> Project:
+    """An empty project for the shared cluster, which is whole and has no services or volumes."""
+    shared_cluster.repair()
+    shared_cluster.remove_services()
+    shared_cluster.remove_volumes()
+    return Project(shared_cluster)
+
+
+def test_a_failed_step_leaves_the_old_files_and_the_owners_of_an_earlier_step_return(project: Project) -> None:
+    def define(last: str) -> None:
+        project.define(web=service("./src:/src", pre_start=[step("chown -R 472 /src"), step(last)]))
+
+    define("grep 1 /src/code")
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/code", "2")
+    project.write("src/new/added", "")
+    expect(project.refusal(), "app-web-pre-start-2")
+    assert project.inside("web", "ls /src; cat /src/code").split() == ["code", "1"]
+    # The first step has not changed, so it does not run again.
+    define("true")
+    project.apply()
+    assert project.inside("web", "cd /src; stat -c %u code new new/added; cat code").split() == ["472", "472", "472", "2"]
+
+
+def test_a_server_with_a_route_keeps_its_files_when_it_fails(project: Project) -> None:
+    script = "trap exit TERM; httpd -p 8080; until [ -e /src/crash ]; do sleep 0.1; done; exit 1"
+    web = service("./src:/src", script=script, restart="no") | {"x-goat": {"routes": ["http://app.example.org=8080"]}}
+    del web["network_mode"]
+    project.define(web=web, reader=service("./src:/src:ro"))
+    for code in "12":
+        project.write("src/code", code)
+        project.apply()
+    project.inside("web", "echo own >>/src/code")
+    (project.cluster.files("app__copy.src") / "crash").touch()
+    wait_until("the server has failed", lambda: not project.cluster.running("app-web"))
+    assert project.inside("reader", "cat /src/code") == "2own"
