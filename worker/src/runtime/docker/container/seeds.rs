@@ -212,11 +212,9 @@ async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState)
     if owner_of_step(&own.service).is_some_and(|owner| directory.has_files_of(owner)) {
         return directory.commit().await;
     }
-    // The service merges for itself, and its update may fail or have been rolled back. But it needs what a borrower has done to the files.
-    let is_undone = if directory.is_last_merge() {
-        state == TaskState::Failed
-    } else {
-        state != TaskState::Complete || !directory.has_changed_since_merge().await?
-    };
-    if is_undone { directory.undo(own.task).await } else { directory.commit().await }
+    if directory.is_last_merge() {
+        return if state == TaskState::Failed { directory.undo(own.task).await } else { directory.commit().await };
+    }
+    // The service merges for itself, and its update may fail or have been rolled back.
+    if state == TaskState::Complete { directory.hand_back(own.task).await } else { directory.undo(own.task).await }
 }

@@ -13,7 +13,7 @@ use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 use tar::EntryType;
 use tracing::{info, warn};
 
-use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Seed, UNDO, nodes_of};
+use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
 use super::merge::{Found, Merge, Plan};
 use crate::runtime::Error;
 use crate::runtime::docker::container::volume_access::{self, HEADER_BYTES, VolumeAccess};
@@ -97,6 +97,7 @@ impl<'a> Directory<'a> {
         let mut plan = merge.plan(&self.find(merge.paths_to_read()).await?);
         self.bring_back_kept(seed, &mut plan).await?;
         let mut next = self.list.clone().unwrap_or_default().after(seed, &plan.outcome);
+        next.prepare(&mut plan.written);
 
         // The data of a database gets no list for an owner that is set only while it is Docker's default.
         if self.list.is_none() && seed.entries.len() == 1 && seed.intent != Intent::Owners {
@@ -213,12 +214,32 @@ impl<'a> Directory<'a> {
         self.write_list(open.previous.as_deref().unwrap_or(&List::default())).await
     }
 
-    /// Whether a file that an open merge has written has another content, owner or mode now.
-    pub(super) async fn has_changed_since_merge(&self) -> Result<bool, Error> {
-        let Some(OpenMerge { written, .. }) = self.open_merge() else { return Ok(false) };
-        let paths = written.keys().filter(|path| volume_access::is_inside(path)).flat_map(|path| path.ancestors());
+    /// Ends a loan whose borrower has completed, so that the service's own merge has the borrower's work.
+    pub(super) async fn hand_back(&self, task: TaskId) -> Result<(), Error> {
+        let (Some(list), Some(open)) = (&self.list, self.open_merge()) else { return Ok(()) };
+        let paths = open.written.keys().filter(|path| volume_access::is_inside(path)).flat_map(|path| path.ancestors());
         let found = self.find(paths.map(|path| (path.to_owned(), false)).collect()).await?;
-        Ok(written.iter().any(|(path, node)| found.entries.get(path).map(Node::of).as_ref() != Some(node)))
+        let mut previous = open.previous.clone().unwrap_or_default();
+        for (path, written) in &open.written {
+            // No later merge could repeat a change of content, so the new files stay.
+            let Some(present) = found.entries.get(path).filter(|entry| Node::of(entry).has_content_of(written)) else {
+                return self.commit().await;
+            };
+            let access = Access::of(present);
+            if written.access != Some(access)
+                && let Some(sent) = list.sent.get(path)
+            {
+                previous.prepared.insert(path.clone(), Prepared { sent: sent.clone(), access });
+            }
+        }
+
+        // The record comes first, since another task completes an undoing that was interrupted.
+        let recorded = self.list_with(Some(OpenMerge { previous: Some(previous), ..open.clone() }));
+        if recorded != *list {
+            self.write_list(&recorded).await?;
+        }
+        let directory = Self { access: self.access, list: Some(recorded) };
+        directory.undo(task).await
     }
 
     /// Makes an open merge final.

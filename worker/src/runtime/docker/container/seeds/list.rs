@@ -239,6 +239,13 @@ struct Slot {
     revision: Revision,
 }
 
+/// The owner and the mode that a borrower has given to a sent path.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Prepared {
+    pub sent: Node,
+    pub access: Access,
+}
+
 /// All that a volume has received.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct List {
@@ -252,6 +259,9 @@ pub(super) struct List {
     /// The paths that the merges of this revision have set aside, each with its new place. goatctl reports them.
     #[serde(default)]
     kept: BTreeMap<PathBuf, PathBuf>,
+    /// Outlives the undoing of a loan, since a step that has completed does not run again for the same files.
+    #[serde(default)]
+    pub prepared: BTreeMap<PathBuf, Prepared>,
 }
 
 impl List {
@@ -324,6 +334,16 @@ impl List {
         Some(self.history[self.return_point(seed)?..].iter().filter(is_own).collect())
     }
 
+    /// Gives the entries that a merge writes the owners and modes that borrowers have given to them before.
+    pub(super) fn prepare(&self, written: &mut [Entry]) {
+        for entry in written {
+            if let Some(prepared) = self.prepared.get(&entry.path) {
+                let data = std::mem::take(&mut entry.data);
+                *entry = prepared.access.entry(entry.path.clone(), entry.header.entry_type(), data);
+            }
+        }
+    }
+
     /// Returns the list after a merge of the seed.
     pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
         let mut next = Self { revision: seed.revision.clone(), open: None, ..self.clone() };
@@ -334,6 +354,9 @@ impl List {
         next.sent.values_mut().for_each(|node| node.is_retired = true);
         next.sent.retain(|path, _| !outcome.deleted.contains(path));
         for (path, node) in nodes_of(&seed.entries) {
+            if self.prepared.get(&path).is_some_and(|prepared| prepared.sent != node) {
+                next.prepared.remove(&path);
+            }
             // The next merge tries again.
             let node = if outcome.skipped.contains(&path) { self.sent.get(&path).cloned() } else { Some(node) };
             next.sent.extend(node.map(|node| (path, node)));

@@ -9,7 +9,7 @@ use goat_core::model::{FileKind, ServiceFile, ServiceSpec};
 use goat_proto::images::Hash;
 use tar::EntryType;
 
-use super::list::{Access, List, Outcome, Seed};
+use super::list::{Access, List, Outcome, Prepared, Seed};
 use super::merge::{Found, Merge, Plan};
 use crate::task::archive::{self, Entry};
 use crate::task::samples::request;
@@ -115,6 +115,19 @@ fn only_a_rollback_deletes_and_only_what_was_added() {
     let present = found("a=2 b=1 c=own data=own");
     assert_eq!(text(&plan(&list, &seed("a=1"), &present)), "kept/c=own:644 a=1:644 -b -c");
     assert_eq!(text(&plan(&list, &seed("a=3"), &present)), "a=3:644");
+}
+
+#[test]
+fn the_mode_that_a_step_has_set_returns_only_with_the_same_file() {
+    let mut list = filled("a=1");
+    let sent = filled("b=1").sent[Path::new("b")].clone();
+    list.prepared.insert("b".into(), Prepared { sent, access: Access { mode: 0o600, ..Access::DEFAULT } });
+    for (files, expected) in [("a=1 b=1", "b=1:600"), ("a=1 b=2", "b=2:644"), ("a=1 b=1*", "b=1:755")] {
+        let next = seed(files);
+        let mut merge = plan(&list, &next, &found("a=1"));
+        list.after(&next, &merge.outcome).prepare(&mut merge.written);
+        assert_eq!(text(&merge), expected);
+    }
 }
 
 #[test]
