@@ -8,6 +8,7 @@
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
 //! | another task that runs once ends, next to a service that merges for itself | the same |
 //! | such a task fails, next to any other service | the same |
+//! | such a task is no job or step, and an hour has passed | its merge is final: it is a server, as it is for transfers |
 //! | a task starts after a merge that was interrupted | that merge is undone first |
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
@@ -21,6 +22,8 @@ mod tests;
 use std::path::PathBuf;
 
 use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
+use goat_core::volumes::transfers::ONE_OFF_WAIT_MS;
+use goat_system::clock;
 use serde::{Deserialize, Serialize};
 
 use super::labels;
@@ -136,7 +139,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
     let spec = &request.spec;
-    let is_server = spec.health.is_some() || spec.published_ports().next().is_some();
+    let is_server = spec.health.is_some() || spec.published_ports().next().is_some() || !spec.routing.routes.is_empty();
     let runs_once = request.is_job || (spec.restart.condition == RestartCondition::No && !is_server);
     if runs_once && let Some(first) = targets.first() {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
@@ -147,7 +150,7 @@ pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Res
     for target in &targets {
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let filled = fill_one(runtime, &opened.access, &request.meta, &seed, runs_once).await;
+        let filled = fill_one(runtime, &opened.access, request, &seed, runs_once).await;
         opened.close(filled).await?;
     }
     Ok(())
@@ -156,10 +159,11 @@ pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Res
 async fn fill_one(
     runtime: &DockerRuntime,
     access: &VolumeAccess<'_>,
-    own: &TaskMeta,
+    request: &StartRequest,
     seed: &Seed,
     runs_once: bool,
 ) -> Result<(), Error> {
+    let own = &request.meta;
     let mut directory = Directory::read(access).await?;
     let users = other_users(runtime, access.volume(), own.task).await?;
 
@@ -174,10 +178,12 @@ async fn fill_one(
     let others = || users.iter().filter(|user| user.is_started && user.meta.service != own.service);
     let is_followed = owner_of_step(&own.service).is_some()
         || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
+    let may_be_server = !request.is_job && owner_of_step(&own.service).is_none();
     let occasion = directory::Occasion {
         task: own.task,
         is_loan: runs_once && (is_followed || others().next().is_some()),
         is_last: !is_followed,
+        final_at_ms: may_be_server.then(|| clock::now_ms() + ONE_OFF_WAIT_MS),
         has_writers: users.iter().any(|user| user.is_started && user.can_write),
     };
     directory.merge(seed, occasion).await
