@@ -238,6 +238,10 @@ impl<'a> Directory<'a> {
                 return self.commit().await;
             };
             let access = Access::of(present);
+            // Nor could it set a bit such as setgid.
+            if written.access != Some(access) && present.header.mode().is_ok_and(|mode| mode & 0o7777 != access.mode) {
+                return self.commit().await;
+            }
             if written.access != Some(access)
                 && let Some(sent) = list.sent.get(path)
             {
