@@ -218,10 +218,8 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
-    let is_other_home = |copy: &Volume| {
-        let is_usable = |other: &Node| other.state == NodeState::Ready && other.availability != Availability::Drain;
-        copy.node != node.id && !copy.is_untied && state.node(copy.node).is_some_and(is_usable)
-    };
+    let is_other_home =
+        |copy: &Volume| copy.node != node.id && !copy.is_untied && state.node(copy.node).is_some_and(is_usable);
     let is_in_place = volumes.iter().all(|name| state.volumes().nodes_with(name).any(|home| home == node.id));
     let is_split = !is_in_place && companion_on(state, volumes, is_other_home).is_some();
     if is_moved || is_placeable || is_split { check_target(state, volumes, node) } else { Ok(()) }
@@ -396,10 +394,10 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
 
 /// The cluster may have changed during a long preparation, so nothing is stopped before another check.
 fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
-    if row.phase != TransferPhase::Preparing {
-        return Ok(());
-    }
     let Some(node) = state.node(row.node) else { return Ok(()) };
+    if row.phase != TransferPhase::Preparing {
+        return check_switch(state, row, node);
+    }
     check_anonymous_volumes(state, row)?;
     match row.work {
         TransferWork::Move { .. } => check_target(state, &row.volumes, node),
@@ -409,6 +407,22 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
             None => Ok(()),
         },
     }
+}
+
+/// Refuses to take volumes from a node that can run their tasks to one that was drained during the copy.
+fn check_switch(state: &State, row: &Transfer, target: &Node) -> Result<(), String> {
+    let mut homes =
+        row.volumes.iter().flat_map(|name| state.volumes().nodes_with(name)).filter_map(|id| state.node(id));
+    let strands_tasks =
+        target.availability == Availability::Drain && !row.successors.is_empty() && !state.is_in_place(row);
+    match homes.find(|home| strands_tasks && is_usable(home)) {
+        Some(home) => Err(format!("node {} was drained meanwhile, so the data stays on {}", target.name, home.name)),
+        None => Ok(()),
+    }
+}
+
+fn is_usable(node: &Node) -> bool {
+    node.state == NodeState::Ready && node.availability != Availability::Drain
 }
 
 /// A command knows only its program. If that has got other data in place of the volume, as for a major upgrade, a dump would be filed

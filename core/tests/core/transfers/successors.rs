@@ -208,3 +208,17 @@ fn the_tasks_of_a_namespace_move_together_or_not_at_all() {
         assert_eq!([DB, vpn].map(|id| leader.picture(id)), [[picture]; 2]);
     }
 }
+
+#[test]
+fn a_task_returns_to_its_source_if_the_target_is_drained_during_the_copy() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.done(Action::SetAvailability { node: TARGET, availability: Availability::Drain });
+    leader.run_workers();
+    report(&mut leader, Ok(()));
+    leader.settle();
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w1"]);
+    assert!(error(&leader).contains("w2 was drained meanwhile"));
+}
