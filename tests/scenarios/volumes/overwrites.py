@@ -171,7 +171,7 @@ def test_a_substitute_takes_the_place_of_neither_a_copy_nor_a_backup(cluster: Cl
     cluster.docker(home, "/volumes/data", "-X", "DELETE")
     cluster.docker(home, "/volumes/create", "--json", '{"Name": "data"}')
     expect(cluster.refusal("volume", "rm", "data", "--node", source), "has only an empty one")
-    for words in (["move", "data", "--to", source, "--force"], ["backup", "data", "--confirm"]):
+    for words in (["move", "data", "--to", source, "--force"], ["backup", "data", "--confirm"], ["export", "data", directory / "out"]):
         expect(cluster.refusal("volume", *words), "was replaced by an empty one")
     (cluster.files("data") / "db").write_text("other")
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")

@@ -7,7 +7,7 @@ use std::path::{Component, Path};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
-use super::named;
+use super::{named, sizes};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::file::report;
 use crate::command_context::CommandContext;
@@ -42,9 +42,12 @@ pub async fn export(
         return Err(Failure::failed(format!("{} exists already", destination.display()))
             .with_hint("name a new directory or file"));
     }
+    check_is_original(client, &volume).await?;
     warn_about_writers(client, &volume).await?;
     if is_stdout {
-        return download(client, &volume, |data| context.out.bytes(data)).await;
+        // Unlike a list, an archive is of no use if its reader has ended early.
+        let write = |data: &[u8]| context.out.bytes(data).map_err(|failure| Failure::failed(failure.message));
+        return download(client, &volume, write).await;
     }
     let failed = |error: io::Error| Failure::failed(format!("{}: {error}", destination.display()));
     let to = std::path::absolute(destination).map_err(failed)?;
@@ -81,6 +84,20 @@ async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volum
                 .with_hint("choose one with --node"))
         }
     }
+}
+
+/// Refuses an empty volume that a person has created in place of the copy, and names one with files.
+async fn check_is_original(client: &Client, copy: &Volume) -> Result<(), Failure> {
+    let sizes = sizes::measure(client, std::slice::from_ref(copy)).await;
+    if !sizes.is_missing(copy) {
+        return Ok(());
+    }
+    let Volume { name, node, .. } = copy;
+    if sizes.bytes_of(copy) == Some(0) {
+        return Err(Failure::failed(format!("the volume {name} was replaced by an empty one on {node}")));
+    }
+    print_stderr(&format!("warning: {name} was deleted on {node}, so what has its name now may lack the earlier data"));
+    Ok(())
 }
 
 async fn warn_about_writers(client: &Client, volume: &Volume) -> Result<(), Failure> {

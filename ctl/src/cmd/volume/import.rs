@@ -51,12 +51,13 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
     let read = reader.await.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
     // The reader's pipe breaks when the node gives up, which has a better reason.
     let read = read.or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) });
+    let may_have_arrived = read.is_ok();
     let Err(failure) = read.map_err(|error| Failure::failed(error.to_string())).and(uploaded) else {
         return finish(context, started, &args).await;
     };
-    // A cancellation is refused if the node has ended the import. Its row then has the reason.
+    // A cancellation is refused if the node has ended the import, or replaces the files. Only its row has the result then.
     let cancel = CancelTransferRequest { request_id: new_request_id(), id: started.id.clone() };
-    if client.unary(cancel, TransfersClient::cancel_transfer).await.is_err() && failure.message.contains("has ended") {
+    if client.unary(cancel, TransfersClient::cancel_transfer).await.is_err() && may_have_arrived {
         return transfer::finish(context, started, &args.wait).await;
     }
     Err(failure.with_hint("the import has not replaced any file"))
