@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import WORKERS, Cluster
+from support.cluster import SHELL, WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, environment_with, expect
 from support.projects import Project, project_cluster, service
 from support.waiting import wait_until
@@ -58,7 +58,7 @@ def test_a_renamed_service_writes_only_after_the_old_one(project: Project, optio
     project.apply()
     project.write({"postgres": writer("postgres", "data:/data")}, volumes={"data": {}})
     expect(project.refusal(), f"{project.name}-db", f"{project.name}_data", "--prune")
-    project.apply("--prune", *options)
+    assert ("is not rolled back" in project.apply("--prune", *options)) == bool(options)
     assert writers_in_turn(project, "postgres") == ["db", "postgres"]
 
 
@@ -91,6 +91,53 @@ def test_a_renamed_service_runs_on_if_its_step_fails(cluster: Cluster, project: 
     cluster.goatctl("service", "scale", f"{project.name}-app", 0)
     write("site", "true")
     expect(project.apply("--prune", "--dry-run"), "the replicas change from 0")
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        {"image": "absent:1", "pull_policy": "never"},
+        {"command": ["false"], "healthcheck": {"test": ["CMD", "false"]}},
+        {"pre_start": [{"command": ["false"]}]},
+    ],
+    ids=["image", "command", "step"],
+)
+def test_a_failed_rename_is_rolled_back(cluster: Cluster, project: Project, fault: dict[str, object]) -> None:
+    project.put("nodes/path/file", "")
+    mounts = ["data:/data", f"{project.directory}/nodes/path:/path"]
+    project.write({"web": writer("web", *mounts) | {"pre_start": [{"command": ["true"]}]}}, volumes={"data": {}})
+    project.apply()
+    project.inside("web", "echo rows >/data/db")
+    project.write({"app": writer("app", *mounts) | fault}, volumes={"data": {}})
+    failed = cluster.attempt(*project.words("--prune"))
+    expect(failed.stderr, f"the rename was rolled back to {project.name}-web")
+    assert failed.returncode == 6
+    assert [row["name"] for row in cluster.read("service", "ls")] == [f"{project.name}-web"]
+    assert project.inside("web", "cat /data/db") == "rows"
+    project.write({"app": writer("app", *mounts)}, volumes={"data": {}})
+    project.apply("--prune")
+    assert writers_in_turn(project, "app") == ["web", "app"]
+
+
+def test_a_rename_that_works_stays_if_another_service_fails(project: Project) -> None:
+    project.write({"web": writer("web", "data:/data")}, volumes={"data": {}})
+    project.apply()
+    broken = service(script="false", healthcheck={"test": ["CMD", "false"]}, depends_on=["app"])
+    project.write({"app": writer("app", "data:/data"), "broken": broken}, volumes={"data": {}})
+    assert "the rename" not in project.refusal("--prune")
+    assert writers_in_turn(project, "app") == ["web", "app"]
+
+
+@pytest.mark.parametrize("words", [["scale", "1"], ["update", "--replicas", "1"]], ids=["scale", "update"])
+def test_an_earlier_name_becomes_a_second_writer_with_a_warning(cluster: Cluster, project: Project, words: list[str]) -> None:
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    cluster.goatctl("service", "scale", f"{project.name}-db", 0)
+    project.write({"postgres": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    scaled = cluster.attempt("service", words[0], f"{project.name}-db", *words[1:], "--detach")
+    assert scaled.returncode == 0
+    expect(scaled.stderr, f"would both write the volume {project.name}_data")
 
 
 def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -> None:
@@ -191,6 +238,16 @@ def test_a_deployer_is_checked_alike(cluster: Cluster, project: Project) -> None
 def create_with_rows(cluster: Cluster, volume: str, *options: str) -> None:
     cluster.create_container_service("pg", ":", "--mount", f"{volume}:/data", *AT_ONCE, *options)
     cluster.goatctl("exec", "pg.1", "--", "sh", "-c", "echo rows >/data/db")
+
+
+def test_a_new_service_starts_with_an_earlier_copy_with_a_warning(cluster: Cluster) -> None:
+    create_with_rows(cluster, "copied")
+    target = next(worker for worker in WORKERS if worker != cluster.node_of("copied"))
+    cluster.goatctl("volume", "move", "copied", "--to", target, "--monitor", "0")
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "copied", "--node", target)
+    created = cluster.attempt("service", "create", "--name", "pg", "--replicas", 0, "--mount", "copied:/data", SHELL)
+    expect(created.stderr, "copied has only earlier copies")
 
 
 def test_a_rollback_finds_its_volume_after_a_prune(cluster: Cluster) -> None:
