@@ -35,6 +35,7 @@ pub mod revisions;
 pub mod rollback_data;
 pub mod route;
 mod run_args;
+mod second_writers;
 pub mod service;
 pub mod service_logs;
 pub mod snapshot;

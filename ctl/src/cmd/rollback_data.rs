@@ -2,12 +2,13 @@
 
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::ServiceSpec;
-use goat_core::model::volume::{binding_mounts, exclusive_mounts, lasting_mounts, may_be_named};
+use goat_core::model::volume::{binding_mounts, lasting_mounts, may_be_named};
 use goat_core::state::can_keep_tasks;
 use goat_proto::v1::{ListRevisionsRequest, Volume};
 use tonic::Code;
 
-use super::changed_mounts::{self, KnownData, describe, is_writing, mount_at, source_of, writer_of};
+use super::changed_mounts::{self, KnownData, mount_at, source_of};
+use super::second_writers;
 use crate::client::{Client, Control};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::{name_of, spec_of};
@@ -54,11 +55,15 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
         }
     }
 
-    for text in second_writers(client, &current.spec, &target.spec).await? {
-        if current.is_completed() {
-            risks.push(text);
+    // Another service may have taken over data of the target. A rollback keeps the present number of replicas.
+    let present = second_writers::present_specs(client).await?;
+    let now = present.iter().find(|spec| spec.name == *name).unwrap_or(&current.spec);
+    let restored = ServiceSpec { mode: now.mode, ..target.spec.clone() };
+    for rivals in second_writers::find(client, Some(now), &restored, &present).await? {
+        if current.is_completed() && !rivals.may_be_apart() {
+            risks.push(rivals.to_string());
         } else {
-            print_stderr(&format!("warning: {text}"));
+            print_stderr(&format!("warning: {rivals}"));
         }
     }
 
@@ -76,25 +81,6 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
     let hint =
         format!("if this is what you want, run `goatctl service rollback {name} --to {} --force`", target.number);
     changed_mounts::accept(&risks, force, &hint)
-}
-
-/// Names the data that the target would write again next to another service, which may have taken it over.
-async fn second_writers(client: &Client, now: &ServiceSpec, target: &ServiceSpec) -> Result<Vec<String>, Failure> {
-    let sources = exclusive_mounts(target).map(|mount| source_of(mount, target));
-    let regained: Vec<String> = sources.filter(|source| writer_of(now, source).is_none()).collect();
-    let mut found = Vec::new();
-    for service in client.list_services(None).await?.services.iter().filter(|it| !it.removed) {
-        let other = spec_of(service.spec.as_ref())?;
-        // The same path of other nodes is other data.
-        let is_same =
-            |source: &&String| !source.starts_with('/') || other.placement.constraints == target.placement.constraints;
-        if let Some(source) = regained.iter().filter(is_same).find(|source| writer_of(&other, source).is_some())
-            && is_writing(client, &other).await?
-        {
-            found.push(format!("{} and {} would both write {}", now.name, other.name, describe(source)));
-        }
-    }
-    Ok(found)
 }
 
 /// Returns the revision that the managers will restore.

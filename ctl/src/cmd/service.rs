@@ -1,11 +1,11 @@
 //! `run` and most of `service`. See also `update`, `removal` and `ps`.
 
-use goat_core::model::UpdateState;
+use goat_core::model::{Mode, ServiceSpec, UpdateState};
 use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply};
 
 use super::images::ImageResolver;
-use super::{last_output, run_args};
+use super::{last_output, run_args, second_writers};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -56,8 +56,18 @@ pub async fn scale(
     replicas: u32,
     flags: &ConvergeFlags,
 ) -> Result<(), Failure> {
+    let before = match get(context, reference.clone(), &ReadFlags { stale: false }).await {
+        Ok(service) => spec_of(service.spec.as_ref()).ok(),
+        Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
+        // The change has its own refusals.
+        Err(_) => None,
+    };
     let request = ScaleServiceRequest { request_id: new_request_id(), reference: reference.clone(), replicas };
     let reply = context.client.unary(request, Control::scale_service).await.map_err(with_option_names)?;
+    if let Some(before) = before {
+        let scaled = ServiceSpec { mode: Mode::Replicated { replicas }, ..before.clone() };
+        second_writers::warn(&context.client, &before, &scaled).await;
+    }
     converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Scale, flags)).await
 }
 

@@ -13,6 +13,7 @@ use tonic::Code;
 
 use super::changed_mounts::{self, KnownData};
 use super::images::ImageResolver;
+use super::second_writers;
 use super::service::{converge, get};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::{Control, new_request_id};
@@ -188,9 +189,10 @@ fn field_name(change: &FieldChange) -> String {
     }
 }
 
-/// Names the data that the update leaves behind. The options name the mounts, so the update needs no further consent.
+/// Names the data that the update leaves behind, or gives a second writer. The options ask for it, so it needs no further consent.
 async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &ServiceSpec) {
     let [Ok(before), Ok(after)] = [before.spec.as_ref(), Some(after)].map(spec_of) else { return };
+    second_writers::warn(&context.client, &before, &after).await;
     if before.mounts == after.mounts {
         return;
     }

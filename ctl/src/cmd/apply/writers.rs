@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use goat_core::model::ServiceSpec;
 use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
 use goat_core::model::volume::exclusive_mounts;
-use goat_core::model::{Mount, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::ChangeSettingsRequest;
 
 use super::findings::Findings;
 use super::mounts::{has_same_program, is_twin};
 use crate::client::{Control, new_request_id};
-use crate::cmd::changed_mounts::{describe, has_tasks, is_writing, source_of, writer_of};
+use crate::cmd::changed_mounts::{source_of, writer_of};
+use crate::cmd::second_writers::{self, Rivals};
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack};
@@ -49,58 +50,35 @@ pub(super) async fn check_other_services(
         Some(service) => service.effect == Effect::NotInFile,
         None => !other.removed && !stack.inactive.contains(&other.spec.name),
     };
-    for spec in planned.iter().filter_map(PlannedService::new_spec).filter(|spec| has_tasks(spec)) {
-        let before = current_spec(current, &spec.name).filter(|before| has_tasks(before));
-        for other in current.iter().filter(is_outside) {
-            let is_new = |own: &&Mount| before.is_none_or(|before| writer_of(before, &source_of(own, spec)).is_none());
-            let mut new_mounts = exclusive_mounts(spec).filter(is_new);
-            let rival =
-                |own| writer_of(&other.spec, &source_of(own, spec)).or_else(|| writer_on_server(&other.spec, own));
-            let shared = new_mounts.find_map(|own| Some((own, rival(own)?)));
-            if let Some((own, its)) = shared
-                && is_writing(&context.client, &other.spec).await?
-            {
-                Rivals { spec, own, other: &other.spec, its }.report(stack, findings);
-            }
+    let others: Vec<ServiceSpec> = current.iter().filter(is_outside).map(|other| other.spec.clone()).collect();
+    for spec in planned.iter().filter_map(PlannedService::new_spec) {
+        for rivals in second_writers::find(&context.client, current_spec(current, &spec.name), spec, &others).await? {
+            report(&rivals, stack, findings);
         }
     }
     Ok(())
 }
 
-/// Two services, and their mounts of the same data.
-struct Rivals<'a> {
-    spec: &'a ServiceSpec,
-    own: &'a Mount,
-    other: &'a ServiceSpec,
-    its: &'a Mount,
+fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
+    let other = &rivals.other.name;
+    let sharing = "if they can share it, add `consistency: shared` to the mount";
+    if rivals.other.labels.get(STACK_LABEL) == Some(&stack.name) {
+        findings.refuse(rivals.to_string(), format!("{other} is not in the file: --prune removes it first; {sharing}"));
+    } else if is_replacement(rivals, stack) {
+        findings.refuse(rivals.to_string(), format!("run `goatctl service rm {other}` first; {sharing}"));
+    } else {
+        findings.warn(format!("{rivals}; {sharing}"));
+    }
 }
 
-impl Rivals<'_> {
-    fn report(&self, stack: &Stack, findings: &mut Findings) {
-        let (name, other) = (&self.spec.name, &self.other.name);
-        let text = format!("{name} and {other} would both write {}", describe(&source_of(self.own, self.spec)));
-        let sharing = "if they can share it, add `consistency: shared` to the mount";
-        if self.other.labels.get(STACK_LABEL) == Some(&stack.name) {
-            findings.refuse(text, format!("{other} is not in the file: --prune removes it first; {sharing}"));
-        } else if self.is_replacement(stack) {
-            findings.refuse(text, format!("run `goatctl service rm {other}` first; {sharing}"));
-        } else {
-            findings.warn(format!("{text}; {sharing}"));
-        }
+/// Whether the service looks like the other one under a new name. Different programs often share data on purpose.
+fn is_replacement(rivals: &Rivals<'_>, stack: &Stack) -> bool {
+    let Rivals { spec, own, other, its } = *rivals;
+    if own.target != its.target || !has_same_program(spec, other) || rivals.may_be_apart() {
+        return false;
     }
-
-    /// Whether the service looks like the other one under a new name. Different programs often share data on purpose.
-    fn is_replacement(&self, stack: &Stack) -> bool {
-        if self.own.target != self.its.target || !has_same_program(self.spec, self.other) {
-            return false;
-        }
-        if self.own.source.starts_with('/') {
-            // The same path of other nodes is other data.
-            return is_twin(self.spec, self.other)
-                && self.spec.placement.constraints == self.other.placement.constraints;
-        }
-        is_twin(self.spec, self.other) || !stack.external_volumes.contains(&self.own.source)
-    }
+    let is_foreign = own.source.starts_with('/') || stack.external_volumes.contains(&own.source);
+    is_twin(spec, other) || !is_foreign
 }
 
 /// Data that a service writes now, and not after its change.
@@ -140,12 +118,4 @@ pub(super) fn follow_earlier_writers(
             }
         }
     }
-}
-
-/// Returns the mount through which a service writes the directory on a server that another mount names, under any name of a volume.
-fn writer_on_server<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Mount> {
-    // The forms of NFS and CIFS.
-    let is_remote = |device: &String| device.contains(":/") || device.starts_with("//");
-    let wanted = other.volume.as_ref().filter(|volume| volume.options.get("device").is_some_and(is_remote))?;
-    exclusive_mounts(spec).find(|mount| mount.volume.as_ref().is_some_and(|volume| volume.options == wanted.options))
 }
