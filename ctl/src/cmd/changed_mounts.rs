@@ -16,9 +16,10 @@ use std::fmt;
 use std::path::Path;
 
 use goat_core::model::template;
+use goat_core::model::text::list;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
-use goat_proto::v1::ListTasksRequest;
+use goat_proto::v1::{ListTasksRequest, Volume};
 
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
@@ -158,6 +159,27 @@ pub fn accept(risks: &[String], force: bool, hint: &str) -> Result<(), Failure> 
     }
     let message = format!("nothing was changed, since data is at stake:\n  {}", risks.join("\n  "));
     Err(Failure::failed(message).with_hint(hint))
+}
+
+/// Returns a warning if only left-over copies of a volume exist.
+pub fn earlier_copy_warning(name: &str, recorded: &[Volume]) -> Option<String> {
+    let nodes = list(recorded.iter().filter(|it| it.name == name && it.is_left_over).map(|it| &it.node));
+    (!nodes.is_empty())
+        .then(|| format!("{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"))
+}
+
+/// Warns about the volumes that a service does not mount `before`. Must precede the change, whose first task takes the copy.
+pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: &ServiceSpec) {
+    let is_added = |mount: &&Mount| before.iter().all(|old| old.source != mount.source);
+    let names: BTreeSet<String> = volume::binding_mounts(spec).filter(is_added).map(|it| source_of(it, spec)).collect();
+    if names.is_empty() {
+        return;
+    }
+    // An older manager records no volumes, and the change itself reports other failures.
+    let recorded = client.list_volumes().await.unwrap_or_default();
+    for warning in names.iter().filter_map(|name| earlier_copy_warning(name, &recorded)) {
+        print_stderr(&format!("warning: {warning}"));
+    }
 }
 
 pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {

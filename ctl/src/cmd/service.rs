@@ -5,7 +5,7 @@ use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply};
 
 use super::images::ImageResolver;
-use super::{last_output, run_args, second_writers};
+use super::{changed_mounts, last_output, run_args, second_writers};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -43,6 +43,9 @@ pub async fn create(
         let mut resolver = ImageResolver::new(&context.client);
         spec.image_digest = resolver.digest_of(&spec.image).await.unwrap_or_default();
         resolver.report();
+    }
+    if let Ok(new) = spec_of(Some(&spec)) {
+        changed_mounts::warn_about_earlier_copies(&context.client, &[], &new).await;
     }
     let name = spec.name.clone();
     let request = CreateServiceRequest { request_id: new_request_id(), spec: Some(spec) };

@@ -128,6 +128,11 @@ async fn update_with_retries(
                 Failure::failed(text).with_hint("nothing was changed; check the service, then repeat the command")
             );
         }
+        if attempts == 0
+            && let (Ok(old), Ok(new)) = (spec_of(Some(&seen)), spec_of(Some(&wanted)))
+        {
+            changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
+        }
         if let Some(reply) = try_update(context, reference, (before.version, &wanted), patch.force, message).await? {
             return Ok((before, wanted, reply));
         }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::findings::Findings;
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
+use crate::cmd::changed_mounts::earlier_copy_warning;
 use crate::cmd::clients::identify;
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
@@ -43,13 +44,8 @@ pub async fn find(
         return Ok(Vec::new());
     }
     let mut recorded = context.client.list_volumes().await?;
-    for name in &unknown {
-        let nodes = list(recorded.iter().filter(|it| it.name == **name && it.is_left_over).map(|it| &it.node));
-        if !nodes.is_empty() {
-            findings.warn(format!(
-                "{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"
-            ));
-        }
+    for warning in unknown.iter().filter_map(|name| earlier_copy_warning(name, &recorded)) {
+        findings.warn(warning);
     }
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     recorded.retain(|volume| !volume.is_spare);
