@@ -14,6 +14,7 @@ mod findings;
 mod image_volumes;
 mod mounts;
 mod project;
+mod rename_rollback;
 mod renames;
 mod rollout;
 pub(super) mod sent_files;
@@ -39,9 +40,8 @@ use crate::compose::plan::{Effect, PlannedService, plan};
 use crate::exit::Failure;
 use builds::Builds;
 use findings::Findings;
+use rollout::{ATTEMPTS, Progress};
 
-/// Attempts if other clients change the services at the same time.
-const ATTEMPTS: usize = 5;
 /// Addresses of a service that are shown as text.
 const MAX_SHOWN_ADDRESSES: usize = 12;
 
@@ -58,7 +58,7 @@ struct Additions {
 
 pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Failure> {
     let mut stack = project::load(context, &args).await?;
-    let (current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
+    let (mut current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
     let builds = Builds::plan(context, &mut stack, &current, &args).await?;
     sent_files::keep_unchanged(context, &mut stack).await?;
     let files = versions::choose(context, &mut stack).await?;
@@ -79,11 +79,11 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
-    let (is_quiet, mut applied) = (args.wait.wait.quiet, BTreeSet::new());
+    let (is_quiet, mut progress) = (args.wait.wait.quiet, Progress::default());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
     if !args.dry_run && builds.names().next().is_some() {
         builds.run(context, &mut stack, is_quiet).await?;
-        let current = current_services(context).await?;
+        current = current_services(context).await?;
         planned = make_plan(&stack, &current, &args, &mut resolver).await?;
         // The images have changed, and other clients may have changed services meanwhile.
         check_data(context, &stack, &planned, &current, &additions.volumes, &mut findings).await?;
@@ -92,26 +92,33 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !is_quiet && !context.out.is_json() {
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
     }
+    let renames = rename_rollback::find(context, &planned, &current, &args).await?;
     if args.dry_run {
-        return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
+        return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
     }
     add(context, &stack, &additions).await?;
     let mut remaining = planned.clone();
     for _ in 0..ATTEMPTS {
-        if rollout::roll_out(context, &remaining, &args, &mut applied).await? {
+        let is_done = match rollout::roll_out(context, &remaining, &args, &mut progress).await {
+            Ok(is_done) => is_done,
+            Err(failure) => {
+                return Err(rename_rollback::after_failure(context, failure, renames, &current, &progress, &args).await);
+            }
+        };
+        if is_done {
             versions::collect(context, &stack).await?;
             if !args.wait.wait.detach {
                 additions.sent.report_conflicts(&context.client).await;
             }
-            return finish(context, &stack, (&planned, &applied), &additions, &unbuilt, &args).await;
+            return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
         }
         // Services that are applied already are unchanged now.
         let current = current_services(context).await?;
         remaining = make_plan(&stack, &current, &args, &mut resolver).await?;
         check_data(context, &stack, &remaining, &current, &additions.volumes, &mut findings).await?;
-        findings.report(args.force).map_err(|refusal| after_conflict(refusal, &applied))?;
+        findings.report(args.force).map_err(|refusal| after_conflict(refusal, &progress.applied))?;
     }
-    let hint = format!("{} services were changed; repeat the command", applied.len());
+    let hint = format!("{} services were changed; repeat the command", progress.applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 

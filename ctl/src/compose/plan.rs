@@ -40,6 +40,32 @@ pub struct PlannedService {
 }
 
 impl PlannedService {
+    /// Returns the creation of a service that waits for no other.
+    pub fn creation(id: ServiceId, spec: ServiceSpec) -> Self {
+        let seen_version = Version(0);
+        Self {
+            name: spec.name.clone(),
+            effect: Effect::Created,
+            change: Some(ServiceChange { id, seen_version, spec: Some(Box::new(spec)) }),
+            seen_version,
+            id,
+            dependencies: BTreeMap::new(),
+            after: Vec::new(),
+        }
+    }
+
+    pub fn removal(now: &CurrentService) -> Self {
+        Self {
+            name: now.spec.name.clone(),
+            effect: Effect::Removed,
+            change: Some(ServiceChange { id: now.id, seen_version: now.version, spec: None }),
+            seen_version: now.version,
+            id: now.id,
+            dependencies: BTreeMap::new(),
+            after: Vec::new(),
+        }
+    }
+
     pub fn id(&self) -> String {
         self.id.to_string()
     }
@@ -105,16 +131,11 @@ pub fn plan(
     let names: BTreeSet<&String> =
         stack.services.iter().map(|service| &service.spec.name).chain(&stack.inactive).collect();
     for now in current.iter().filter(|now| belongs(now) && !now.removed && !names.contains(&now.spec.name)) {
-        let change = prune.then_some(ServiceChange { id: now.id, seen_version: now.version, spec: None });
-        let effect = if prune { Effect::Removed } else { Effect::NotInFile };
-        planned.push(PlannedService {
-            name: now.spec.name.clone(),
-            effect,
-            change,
-            seen_version: now.version,
-            id: now.id,
-            dependencies: BTreeMap::new(),
-            after: Vec::new(),
+        let removal = PlannedService::removal(now);
+        planned.push(if prune {
+            removal
+        } else {
+            PlannedService { effect: Effect::NotInFile, change: None, ..removal }
         });
     }
     Ok(planned)

@@ -10,15 +10,20 @@ use super::mounts::has_same_program;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 
+/// Whether a service is new, and has the program of one that is removed.
+pub(super) fn is_heir(service: &PlannedService, old: &ServiceSpec) -> bool {
+    service.effect == Effect::Created && service.new_spec().is_some_and(|new| has_same_program(old, new))
+}
+
 /// Makes the steps of a renamed service its conditions, and returns them. As in an update, they run next to its old tasks.
 pub(super) fn put_steps_first(planned: &mut [PlannedService], current: &[CurrentService]) -> BTreeSet<String> {
     let removals = planned.iter().filter(|service| service.effect == Effect::Removed);
     let removed: Vec<&ServiceSpec> = removals.filter_map(|service| current_spec(current, &service.name)).collect();
     // A step finds the node with the data of a path only once the old service is removed.
-    let is_heir =
-        |new: &ServiceSpec| path_mounts(new).next().is_none() && removed.iter().any(|old| has_same_program(old, new));
+    let has_no_path = |new: &ServiceSpec| path_mounts(new).next().is_none();
     let mut steps = BTreeSet::new();
-    for heir in planned.iter_mut().filter(|it| it.effect == Effect::Created && it.new_spec().is_some_and(is_heir)) {
+    let heirs = planned.iter_mut().filter(|service| removed.iter().any(|old| is_heir(service, old)));
+    for heir in heirs.filter(|heir| heir.new_spec().is_some_and(has_no_path)) {
         // Only dependencies are known to have no cycle, and a user may name other services in `after`.
         let own: Vec<String> = heir.dependencies().filter(|name| heir.after.contains(name)).cloned().collect();
         for step in own {
@@ -35,20 +40,16 @@ pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentS
     let changes = planned.to_vec();
     for removal in planned.iter_mut().filter(|service| service.effect == Effect::Removed) {
         let Some(old) = current_spec(current, &removal.name) else { continue };
-        let is_heir = |service: &&PlannedService| {
-            service.effect == Effect::Created && service.new_spec().is_some_and(|new| has_same_program(old, new))
-        };
+        let heirs = || changes.iter().filter(|service| is_heir(service, old));
         let needs_address = |service: &&PlannedService| service.new_spec().is_some_and(|new| shares_address(old, new));
-        let heirs = changes.iter().filter(is_heir).flat_map(PlannedService::conditions);
-        let mut conditions: Vec<_> = heirs.filter(|(name, _)| !later.contains(*name)).collect();
+        let mut conditions: Vec<_> =
+            heirs().flat_map(PlannedService::conditions).filter(|(name, _)| !later.contains(*name)).collect();
         // A service that gets a port or a route of the old one cannot start before the removal, which must not wait for more.
         for service in changes.iter().filter(needs_address) {
             conditions.retain(|condition| service.conditions().any(|own| own == *condition));
         }
         // So it may be with the room that the old one has reserved.
-        for heir in
-            changes.iter().filter(is_heir).filter(|heir| heir.new_spec().is_some_and(|new| needs_same_room(old, new)))
-        {
+        for heir in heirs().filter(|heir| heir.new_spec().is_some_and(|new| needs_same_room(old, new))) {
             conditions.retain(|condition| heir.conditions().any(|own| own == *condition));
         }
         for (name, on) in conditions {
@@ -70,7 +71,7 @@ fn removals_and_dependents(planned: &[PlannedService]) -> BTreeSet<String> {
     names
 }
 
-fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     let addresses = |spec: &ServiceSpec| -> BTreeSet<String> {
         let ports = spec.ports.iter().chain(&spec.routing.ingress_ports).map(|port| port.host_port.to_string());
         ports.chain(spec.routing.routes.iter().map(Route::location)).collect()

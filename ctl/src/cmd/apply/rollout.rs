@@ -19,8 +19,19 @@ use crate::wait::{
     observe, wait,
 };
 
+/// Attempts if other clients change the services at the same time.
+pub(super) const ATTEMPTS: usize = 5;
+
 /// A service, and the state that another one needs it to have.
 type Condition<'a> = (&'a PlannedService, DependencyCondition);
+
+/// The names of the services that a command has changed so far.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub applied: BTreeSet<String>,
+    /// Those whose change was seen to take effect.
+    pub reached: BTreeSet<String>,
+}
 
 /// Makes the changes, and waits until all services are as the file says. Returns `false` if a service has been changed by
 /// another client since it was read.
@@ -28,7 +39,7 @@ pub(super) async fn roll_out(
     context: &CommandContext,
     planned: &[PlannedService],
     args: &ApplyArgs,
-    applied: &mut BTreeSet<String>,
+    Progress { applied, reached }: &mut Progress,
 ) -> Result<bool, Failure> {
     let flags = &args.wait;
     let mut changes: Vec<_> = planned.iter().filter(|service| service.change.is_some()).cloned().collect();
@@ -59,7 +70,7 @@ pub(super) async fn roll_out(
             // A failed step would keep its service pending until the timeout.
             match wait_for_conditions(context, &steps_of(&ready, planned), flags).await {
                 Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
-                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags).await,
+                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags, reached).await,
                 failed => failed,
             }
         };
@@ -182,7 +193,8 @@ async fn wait_for_conditions(
             return Ok(WaitOutcome::Detached);
         }
     }
-    wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags).await
+    wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags, &mut BTreeSet::new())
+        .await
 }
 
 /// Returns the log index from which failures count, and a condition for each service. `changed_at` is the index of their
@@ -227,6 +239,7 @@ async fn wait_for_all(
     services: &[&PlannedService],
     changed_at: Option<u64>,
     flags: &ConvergeFlags,
+    reached: &mut BTreeSet<String>,
 ) -> Result<WaitOutcome, Failure> {
     if flags.wait.detach {
         return Ok(WaitOutcome::Detached);
@@ -244,7 +257,9 @@ async fn wait_for_all(
             never = observe(&context.client, later.map(|(_, condition)| condition).collect()) => match never {},
         };
         match outcome {
-            Ok(WaitOutcome::Reached) => {}
+            Ok(WaitOutcome::Reached) => {
+                reached.insert(service.name.clone());
+            }
             Ok(WaitOutcome::Detached) => return fail_with_last(failures).map(|()| WaitOutcome::Detached),
             Err(failure) => failures.push(failure),
         }
