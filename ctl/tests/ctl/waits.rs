@@ -28,12 +28,12 @@ async fn with_detach_commands_return_when_the_change_is_accepted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_after_acceptance_says_that_the_change_was_accepted() {
     let manager = Manager::start().with_service("web", 1);
-    for (line, text) in [
-        ("service scale web 2 -d --timeout 1s", "hint: the change was accepted (service service00101)"),
-        ("node drain w1 -d --timeout 1s", "hint: the change was accepted (node node0000000w1)"),
+    for (line, answered, text) in [
+        ("service scale web 2 -d --timeout 1s", 2, "hint: the change was accepted (service service00101)"),
+        ("node drain w1 -d --timeout 1s", 1, "hint: the change was accepted (node node0000000w1)"),
     ] {
         manager.set_default_fault(None);
-        manager.set_fault_after(1, Fault::Refuse(Code::Unavailable, "no leader"));
+        manager.set_fault_after(answered, Fault::Refuse(Code::Unavailable, "no leader"));
         let ended = manager.goatctl(line).await;
         assert_eq!((ended.code, ended.stdout.as_str()), (5, ""), "{line}: {ended:?}");
         ended.assert_stderr_has(text);
