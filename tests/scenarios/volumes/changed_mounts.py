@@ -240,16 +240,6 @@ def create_with_rows(cluster: Cluster, volume: str, *options: str) -> None:
     cluster.goatctl("exec", "pg.1", "--", "sh", "-c", "echo rows >/data/db")
 
 
-def test_a_new_service_starts_with_an_earlier_copy_with_a_warning(cluster: Cluster) -> None:
-    create_with_rows(cluster, "copied")
-    target = next(worker for worker in WORKERS if worker != cluster.node_of("copied"))
-    cluster.goatctl("volume", "move", "copied", "--to", target, "--monitor", "0")
-    cluster.remove_services()
-    cluster.goatctl("volume", "rm", "copied", "--node", target)
-    created = cluster.attempt("service", "create", "--name", "pg", "--replicas", 0, "--mount", "copied:/data", SHELL)
-    expect(created.stderr, "copied has only earlier copies")
-
-
 def test_a_rollback_finds_its_volume_after_a_prune(cluster: Cluster) -> None:
     create_with_rows(cluster, "pg16")
     updated = cluster.attempt("service", "update", "pg", "--monitor", "0", "--mount", "pg17:/data")
@@ -488,3 +478,13 @@ def test_an_apply_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster
         waiting.send_signal(signal.SIGINT)
         assert waiting.wait(TIMEOUT_SECONDS) == 1
     expect(log.read_text(), "interrupted before the result was known")
+
+
+def test_a_new_service_starts_with_an_earlier_copy_with_a_warning(cluster: Cluster) -> None:
+    create_with_rows(cluster, "copied")
+    target = next(worker for worker in WORKERS if worker != cluster.node_of("copied"))
+    cluster.goatctl("volume", "move", "copied", "--to", target, "--monitor", "0")
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "copied", "--node", target)
+    created = cluster.attempt("service", "create", "--name", "pg", "--replicas", 0, "--mount", "copied:/data", SHELL)
+    expect(created.stderr, "copied has only earlier copies")
