@@ -204,6 +204,7 @@ async fn build_hello(
         origins: snapshots.iter().map(|snapshot| snapshot.record.origin()).collect(),
         cluster_id: deps.node.identity.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
         term: deps.node.identity.term(authorities),
+        session_term: deps.signals.current_session.borrow().as_ref().map_or(0, |session| session.term),
         relay: is_relayed,
         awaits_registration: true,
         chunked_assignments: true,

@@ -221,6 +221,8 @@ impl Session<'_> {
             Message::Welcome(_) => return Err(SessionEnd::ProtocolError("the leader sent a second welcome".into())),
             // Only meaningful before the welcome.
             Message::Registering(_) => {}
+            // Only meaningful during a silence.
+            Message::Pong(_) => {}
             Message::Redirect(redirect) => return Err(SessionEnd::Redirected { leader: redirect.leader_address }),
             Message::Assignments(all) => {
                 if let Some(all) = assembler.add_full_set(all)? {

@@ -88,6 +88,7 @@ pub(super) fn check_message(message: &worker_message::Message) -> Result<(), Sta
         worker_message::Message::Hello(_)
         | worker_message::Message::Inventory(_)
         | worker_message::Message::Volumes(_)
+        | worker_message::Message::Ping(_)
         | worker_message::Message::DiskFreeBytes(_) => Ok(()),
     }
 }

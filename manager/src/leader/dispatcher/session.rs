@@ -294,6 +294,10 @@ impl Session<'_> {
         limits::check_message(&message)?;
         match message {
             worker_message::Message::Heartbeat(heartbeat) => self.record_heartbeat(heartbeat),
+            worker_message::Message::Ping(ping) => {
+                // A full queue has other messages that end the silence.
+                let _ = self.entry.to_worker.try_send(Ok(self.active.message(manager_message::Message::Pong(ping))));
+            }
             worker_message::Message::Reports(batch) => return ReportBatch::read(batch).map(Some),
             worker_message::Message::Inventory(wire) => self.inventory.set(limits::inventory(wire)?),
             worker_message::Message::DiskFreeBytes(bytes) => self.inventory.set_free_disk(bytes),

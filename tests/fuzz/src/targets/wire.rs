@@ -75,7 +75,7 @@ pub(super) fn worker_message(bytes: &[u8]) {
             return;
         }
         Kind::Volumes(_) | Kind::HeldImages(_) => return,
-        Kind::Heartbeat(_) | Kind::DiskFreeBytes(_) | Kind::Image(_) => return,
+        Kind::Heartbeat(_) | Kind::DiskFreeBytes(_) | Kind::Image(_) | Kind::Ping(_) => return,
     };
     for report in reports {
         if let Ok(core) = TaskReport::try_from(report) {
