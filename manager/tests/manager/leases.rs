@@ -3,10 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use goat_proto::v1::manager_message;
+use goat_proto::v1::{Hello, SessionPing, manager_message, worker_message};
 
 use crate::cluster::Cluster;
 use crate::sessions::{A, B, session};
+use crate::worker::{hello, open};
 
 /// Otherwise a leader that is cut off together with a worker would renew its lease forever.
 #[tokio::test(flavor = "multi_thread")]
@@ -26,6 +27,17 @@ async fn a_leader_that_reaches_no_other_manager_grants_nothing() {
     while let Ok(Ok(message)) = tokio::time::timeout_at(deadline, worker.next()).await {
         assert!(!matches!(message, manager_message::Message::Lease(_)), "granted without a quorum: {message:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_looks_for_a_newer_leader_keeps_its_session() {
+    let cluster = Cluster::start(174).await;
+    let (mut worker, leader) = session(&cluster, A, "w1").await;
+    let searching = Hello { session_term: worker.term, ..hello(A, "w1") };
+    let refused = open(&cluster.managers[leader], searching).await.err().expect("this leader is not newer");
+    assert_eq!(refused.code(), tonic::Code::Unavailable);
+    worker.send(worker_message::Message::Ping(SessionPing {})).await;
+    while !matches!(worker.next().await.expect("the session is open"), manager_message::Message::Pong(_)) {}
 }
 
 /// A single manager that runs with this fault.

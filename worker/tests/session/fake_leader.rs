@@ -94,6 +94,15 @@ impl Session {
         self.to_worker.send(Err(status)).await.expect("the session is open");
     }
 
+    pub async fn redirect(&self, term: u64, leader: &str) {
+        let redirect = v1::Redirect { leader_address: leader.into(), managers: Vec::new() };
+        self.send(term, manager_message::Message::Redirect(redirect)).await;
+    }
+
+    pub fn is_open(&self) -> bool {
+        !self.to_worker.is_closed()
+    }
+
     pub async fn welcome(&self, term: u64) {
         let welcome = v1::Welcome {
             cluster_id: ClusterId::from_bits(1).to_string(),
@@ -153,6 +162,13 @@ pub struct Arrivals {
     pub sessions: mpsc::Receiver<Session>,
     /// The worker's address of each log stream's connection.
     pub log_streams: mpsc::UnboundedReceiver<SocketAddr>,
+}
+
+impl Arrivals {
+    pub async fn session(&mut self) -> Session {
+        let session = tokio::time::timeout(TIMEOUT, self.sessions.recv()).await.expect("the worker connects in time");
+        session.expect("the leader runs")
+    }
 }
 
 /// Starts a fake leader. Returns its address and what it receives.

@@ -3,6 +3,7 @@
 
 mod fake_leader;
 mod fake_runtime;
+mod leader_search;
 mod worker;
 
 use std::sync::Arc;

@@ -64,6 +64,8 @@ pub struct Worker {
     /// Notified when the node was removed and none of its tasks runs any more.
     pub node_removed: Arc<Notify>,
     pub lease: Arc<Lease>,
+    /// The address of the fake leader.
+    pub manager: String,
     pub arrivals: Arrivals,
     tasks: TaskSet,
     _inventory: watch::Sender<Inventory>,
@@ -118,7 +120,7 @@ impl Worker {
         let node_removed = Arc::new(Notify::new());
         let deps = session::SessionDeps {
             labels: BTreeMap::new(),
-            managers: vec![manager],
+            managers: vec![manager.clone()],
             connector: ManagerConnector::new(members.worker, None),
             signals: session::SessionSignals { node_removed: node_removed.clone(), ..Default::default() },
             node,
@@ -134,13 +136,11 @@ impl Worker {
         tasks.spawn("session", session::run(deps));
         let kept = lease.clone();
         tasks.spawn("lease", async move { kept.watch_expiry().await });
-        Self { node_removed, lease, arrivals, tasks, _inventory: inventory_tx, _dir: dir }
+        Self { node_removed, lease, manager, arrivals, tasks, _inventory: inventory_tx, _dir: dir }
     }
 
     pub async fn session(&mut self) -> Session {
-        let session =
-            tokio::time::timeout(TIMEOUT, self.arrivals.sessions.recv()).await.expect("the worker connects in time");
-        session.expect("the leader runs")
+        self.arrivals.session().await
     }
 
     pub async fn until_leased(&self) {
