@@ -15,6 +15,7 @@ mod image_queries;
 mod logs;
 pub mod orphans;
 mod register;
+mod slow_leader;
 mod stream;
 mod volumes;
 
@@ -41,6 +42,7 @@ use crate::persistence::outbox::Outbox;
 use crate::reconciler::{Handle, LocalNode, ReconcilerClosed};
 use crate::runtime::Runtimes;
 use crate::transfers::Transfers;
+use slow_leader::{Phase, SharedPhase};
 
 /// Interval of warnings while tasks of a removed node are still running.
 const EVICTION_WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -118,6 +120,8 @@ enum SessionEnd {
     Lost(String),
     #[error("no message for {0} ms")]
     Timeout(u64),
+    #[error("another leader has answered")]
+    Superseded,
     #[error("redirected to {leader:?}")]
     Redirected { leader: String },
     #[error("the leader {leader} can be reached without a relay")]
@@ -155,8 +159,9 @@ pub async fn run(deps: SessionDeps) {
     let mut dialer = connect::Dialer::default();
     let mut direct_attempts = direct_route::Attempts::new();
     let mut has_warned = false;
+    let mut next = dialer.connect(&deps).await;
     loop {
-        let opened = match dialer.connect(&deps).await {
+        let opened = match next {
             Ok(opened) => opened,
             Err(connect::ConnectError::Stopping) => return,
             Err(connect::ConnectError::Removed) => return evict(&deps).await,
@@ -169,9 +174,21 @@ pub async fn run(deps: SessionDeps) {
         let direct_route = opened.relayed_to.clone();
         let direct_route =
             direct_route.map(|leader| direct_attempts.route_to(leader, deps.lease.scale(), Instant::now()));
-        let end = stream::run(opened, direct_route, &deps).await;
-        deps.signals.current_session.send_replace(None);
-        deps.meters.session_ended();
+        let phase = SharedPhase::default();
+        let session = async {
+            let end = stream::run(opened, direct_route, &phase, &deps).await;
+            phase.set(Phase::Ended);
+            deps.signals.current_session.send_replace(None);
+            deps.meters.session_ended();
+            end
+        };
+        let search = slow_leader::find_newer(&mut dialer, &address, heartbeat_interval, &phase, &deps);
+        let (end, found) = tokio::join!(session, search);
+        if let Some(found) = found {
+            warn!(address, error = %end, "the session ended");
+            next = found;
+            continue;
+        }
         match &end {
             SessionEnd::Stopping => return,
             SessionEnd::Redirected { leader } => {
@@ -193,6 +210,7 @@ pub async fn run(deps: SessionDeps) {
             }
         }
         spread_reconnects(&deps.lease, heartbeat_interval).await;
+        next = dialer.connect(&deps).await;
     }
 }
 

@@ -122,7 +122,10 @@ impl Dialer {
                 Err(RoundEnd::Stopping) => return Err(ConnectError::Stopping),
                 Err(RoundEnd::Removed) => return Err(ConnectError::Removed),
                 Err(RoundEnd::NoneReached(summary)) => {
-                    self.report_problem(&summary);
+                    // The leader of an open session refuses a second one, which is no problem.
+                    if deps.signals.current_session.borrow().is_none() {
+                        self.report_problem(&summary);
+                    }
                     rounds += 1;
                     // In a large cluster, quick retries would keep an overloaded leader from ever catching up.
                     let cap_ms = if summary.has_answer && deps.lease.scale() == 1 {

@@ -1,7 +1,7 @@
 //! Runs one session: one loop receives and the others send. The session ends with the first loop that ends.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use goat_core::model::Inventory;
@@ -16,10 +16,11 @@ use tracing::{debug, warn};
 
 use super::assignments::AssignmentAssembler;
 use super::direct_route::{DirectRoute, QUICK};
+use super::slow_leader::{Phase, SharedPhase};
 use super::{LoopResult, OpenSession, SessionDeps, SessionEnd, exec, image_queries, logs, send};
 use crate::persistence::identity::PeerWorker;
 
-/// Number of unanswered heartbeats after which the session ends and the worker connects again. It must reach a leader,
+/// Number of unanswered heartbeats after which the worker connects again. It must reach a leader,
 /// if necessary through another manager, before the lease expires.
 const SILENT_HEARTBEATS: u32 = 2;
 const MIN_SILENCE: Duration = Duration::from_secs(1);
@@ -34,6 +35,7 @@ const REQUESTS_STOP_TIMEOUT: Duration = Duration::from_millis(200);
 
 struct Session<'a> {
     deps: &'a SessionDeps,
+    phase: &'a SharedPhase,
     /// The manager at the other end of the session.
     address: String,
     to_leader: mpsc::Sender<v1::WorkerMessage>,
@@ -54,16 +56,22 @@ struct Session<'a> {
     requests: TaskSet,
 }
 
-/// How long the leader may send nothing before the session counts as lost.
+/// How long the leader may send nothing before it counts as lost, or as slow if it answers pings.
 fn silence_limit(heartbeat_interval: Duration, grant_delay_ms: u64) -> Duration {
     let delay = Duration::from_millis(grant_delay_ms.min(MAX_GRANT_DELAY_MS));
     (heartbeat_interval * SILENT_HEARTBEATS).max(MIN_SILENCE) + delay
 }
 
 /// Runs the session until it ends.
-pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, deps: &SessionDeps) -> SessionEnd {
+pub(super) async fn run(
+    opened: OpenSession,
+    direct_route: Option<DirectRoute>,
+    phase: &SharedPhase,
+    deps: &SessionDeps,
+) -> SessionEnd {
     let session = Session {
         deps,
+        phase,
         address: opened.address,
         to_leader: opened.to_leader,
         term: opened.term,
@@ -86,6 +94,7 @@ pub(super) async fn run(opened: OpenSession, direct_route: Option<DirectRoute>, 
         end = super::volumes::send_transfer_reports(deps, &session.to_leader) => end,
         end = session.send_inventory(opened.accepts_free_disk) => end,
         end = session.leave_relay(direct_route) => end,
+        _ = phase.wait_for(&[Phase::Ended]) => Err(SessionEnd::Superseded),
     };
     session.requests.stop(REQUESTS_STOP_TIMEOUT).await;
     end
@@ -178,17 +187,56 @@ impl Session<'_> {
     async fn receive(&self, mut from_leader: tonic::Streaming<v1::ManagerMessage>) -> LoopResult {
         let mut assembler = AssignmentAssembler::default();
         loop {
-            let interval = self.heartbeat_interval * self.deps.lease.scale();
-            let silence_limit = silence_limit(interval, self.grant_delay_ms.load(Ordering::Relaxed));
-            let message = match tokio::time::timeout(silence_limit, from_leader.message()).await {
-                Err(_) => return Err(SessionEnd::Timeout(silence_limit.as_millis() as u64)),
-                Ok(Err(status)) => return Err(SessionEnd::Lost(status.message().to_owned())),
-                Ok(Ok(None)) => return Err(SessionEnd::Lost("the leader ended the session".into())),
-                Ok(Ok(Some(message))) => message,
+            let has_pong = AtomicBool::new(false);
+            let message = tokio::select! {
+                biased;
+                message = self.next_message(&mut from_leader, &has_pong) => message?,
+                end = self.watch_silence(&has_pong) => return Err(end),
             };
-            self.check_term(message.term)?;
-            let Some(message) = message.message else { continue };
+            let Some(message) = message else { continue };
             self.handle_message(message, &mut assembler).await?;
+            self.phase.set(Phase::Timely);
+        }
+    }
+
+    /// Returns the next message that is not a pong; `None` if only newer workers know it.
+    async fn next_message(
+        &self,
+        from_leader: &mut tonic::Streaming<v1::ManagerMessage>,
+        has_pong: &AtomicBool,
+    ) -> Result<Option<Message>, SessionEnd> {
+        loop {
+            let message =
+                from_leader.message().await.map_err(|status| SessionEnd::Lost(status.message().to_owned()))?;
+            let message = message.ok_or_else(|| SessionEnd::Lost("the leader ended the session".into()))?;
+            self.check_term(message.term)?;
+            match message.message {
+                Some(Message::Pong(_)) => has_pong.store(true, Ordering::Relaxed),
+                other => return Ok(other),
+            }
+        }
+    }
+
+    /// Returns when a silence that begins now ends the session: at the limit, or later while the leader answers each ping.
+    async fn watch_silence(&self, has_pong: &AtomicBool) -> SessionEnd {
+        let scale = self.deps.lease.scale();
+        let limit = silence_limit(self.heartbeat_interval * scale, self.grant_delay_ms.load(Ordering::Relaxed));
+        // A grant that takes longer than a lease renews nothing.
+        let longest = Duration::from_millis(self.lease_ttl_ms) * scale;
+        // A timely grant arrives within half of the limit, and so before the first ping.
+        let ping_time = limit * 2 / 5;
+        let mut silence = limit - ping_time;
+        tokio::time::sleep(silence).await;
+        loop {
+            // A ping that does not fit into the queue counts as unanswered.
+            let ping = worker_message::Message::Ping(v1::SessionPing {});
+            let _ = self.to_leader.try_send(v1::WorkerMessage { message: Some(ping) });
+            tokio::time::sleep(ping_time).await;
+            silence += ping_time;
+            if !has_pong.swap(false, Ordering::Relaxed) || silence >= longest {
+                return SessionEnd::Timeout(silence.as_millis() as u64);
+            }
+            self.phase.set(Phase::Slow);
         }
     }
 

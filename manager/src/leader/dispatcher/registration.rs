@@ -32,6 +32,8 @@ pub(super) struct Hello {
     pub node: NodeId,
     cluster: Option<ClusterId>,
     term: u64,
+    /// The term of a session that the worker still has.
+    session_term: Option<u64>,
     pub name: String,
     pub address: String,
     /// Identifies the agent's process; empty from an earlier version.
@@ -89,6 +91,7 @@ impl Hello {
             awaits_registration: wire.awaits_registration,
             cluster,
             term: wire.term,
+            session_term: (wire.session_term > 0).then_some(wire.session_term),
             name: wire.name,
             address: wire.address,
             instance: wire.instance_id,
@@ -133,7 +136,7 @@ pub(super) fn check_certificate(caller: Option<&Caller>, hello: &v1::Hello) -> R
     }
 }
 
-/// Refuses a worker of another cluster, and one that has followed a newer leader.
+/// Refuses a worker of another cluster, and one that has followed a newer leader or only looks for one.
 pub(super) fn admit(active: &LeaderSessions, hello: &Hello) -> Result<(), Status> {
     let own = active.group.view().read().cluster_id();
     let own = own.ok_or_else(|| Status::unavailable("the cluster has no id yet"))?;
@@ -143,6 +146,9 @@ pub(super) fn admit(active: &LeaderSessions, hello: &Hello) -> Result<(), Status
              own cluster, or another data_dir to join this one"
         ))),
         _ if hello.term > active.term => Err(Status::unavailable("a newer leader was elected")),
+        _ if hello.session_term == Some(active.term) => {
+            Err(Status::unavailable("the worker has a session with this leader"))
+        }
         _ => Ok(()),
     }
 }
