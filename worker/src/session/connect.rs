@@ -185,7 +185,7 @@ impl Dialer {
     /// Tries every manager once, including those that redirects name.
     async fn try_all_managers(&mut self, deps: &SessionDeps, round: u32) -> Result<OpenSession, RoundEnd> {
         let mut queue = self.addresses(deps);
-        // No manager is tried twice: two sessions with one leader would end each other.
+        // No manager is tried twice at a time: two sessions with one leader would end each other.
         let mut contacted: BTreeSet<String> = queue.iter().cloned().collect();
         let registering = AtomicU32::new(0);
         let mut attempts: FuturesUnordered<_> = FuturesUnordered::new();
@@ -225,10 +225,7 @@ impl Dialer {
                 }
             };
             last_answer_at = Instant::now();
-            summary.record(&answer);
-            if !matches!(answer.result, Err(RegistrationError::Unreachable(_))) {
-                relays.record_answer(&answer.from);
-            }
+            record_answer(&answer, &mut summary, &mut relays);
             match answer.result {
                 Ok(opened) => return Ok(opened),
                 Err(RegistrationError::Stopping) => return Err(RoundEnd::Stopping),
@@ -241,7 +238,10 @@ impl Dialer {
                     if !leader.is_empty() {
                         let is_lost = self.lost_manager.as_ref() == Some(&leader);
                         relays.offer(&answer.from, &leader, is_lost, last_answer_at);
-                        if (is_queued || contacted.insert(leader.clone())) && !is_lost {
+                        if is_lost {
+                            // This manager may win the election, and must be asked again when another one names it.
+                            contacted.remove(&answer.from);
+                        } else if is_queued || contacted.insert(leader.clone()) {
                             attempts.push(register(leader, false, &registering, deps));
                         }
                     }
@@ -251,6 +251,13 @@ impl Dialer {
             // After a rejection the next manager is tried immediately.
             attempts.extend(queue.pop_front().map(|address| register(address, false, &registering, deps)));
         }
+    }
+}
+
+fn record_answer(answer: &Registration, summary: &mut RoundSummary, relays: &mut Relays) {
+    summary.record(answer);
+    if !matches!(answer.result, Err(RegistrationError::Unreachable(_))) {
+        relays.record_answer(&answer.from);
     }
 }
 
