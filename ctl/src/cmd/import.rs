@@ -1,4 +1,4 @@
-//! `import swarm`: copies the networks, configs, secrets, node labels and services of a Swarm (see docs/from-swarm.md).
+//! `import swarm`: copies the networks, configs, secrets, node labels and services of a Swarm (see docs/guides/from-swarm.md).
 //!
 //! Both sides are docker contexts, so that the managers' Docker Engine API translates the specs. The Swarm is only read. Objects
 //! that the cluster already has are left as they are, so that an import can be repeated.

@@ -11,7 +11,9 @@ The guides are written for real machines, and run on `testcluster`. Their `sh` b
 | in a guide | here |
 | --- | --- |
 | images of Docker Hub | images of the same names, from this machine's Debian packages |
-| DNS and Let's Encrypt | curl connects to a fixed node, and trusts an uploaded certificate |
+| DNS and Let's Encrypt | curl connects to a fixed node, and trusts an uploaded certificate; Pebble in the guide on HTTPS |
+| a bucket of S3 | a directory |
+| a Swarm, and `ssh root@swarm-node` | the daemon of a stopped worker, and its socket and files |
 | the machine wN | the worker wN with its daemon, and the manager mN |
 | `ssh root@w1 reboot` | a restart of w1 and m1 |
 | the prompt `colleague$` | a shell without the admin's credentials |
@@ -21,20 +23,32 @@ import contextlib
 import re
 import shlex
 import shutil
+import socketserver
 import subprocess
 import sysconfig
 import tarfile
 import tempfile
 import textwrap
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
 from support.certificates import make_certificate
+from support.clients import own_address
 from support.cluster import MANAGERS, WORKERS, Cluster
 from support.daemon import Daemon, started_daemon
-from support.programs import ROOT, TOOLS, ProgramError, Variables, environment_with, run
+from support.pebble import Pebble
+from support.programs import (
+    ROOT,
+    TOOLS,
+    ProgramError,
+    Variables,
+    environment_with,
+    run,
+    temporary_directory,
+)
 from support.site import IMAGES, site_cluster
 from support.waiting import wait_until
 
@@ -43,7 +57,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "curl")]
 # The pages, and the commands that their prose asks for. `testcluster/run` is a build and this command; tests/tools/fresh runs it.
 PAGES = {"README.md": ["testcluster up --detach"], "docs/tutorial.md": []}
 GUIDES = ROOT / "docs/guides"
-READS = re.compile(r"goatctl (status|\w+ (ls|ps|services))|curl (?!https://\S+ -d )|visit [\d.]+$")
+READS = re.compile(r"goatctl (status|\w+ (ls|ps|services))|curl (?!https://\S+ -d )|visit [\d.]+$|ssh \S+ docker ps ")
 READ_DEADLINE_S = 60
 COMMAND_TIMEOUT_S = 330
 
@@ -51,6 +65,7 @@ HOST = "notes.example.org"
 ADDRESSES = "10.0.0.1,10.0.0.2,10.0.0.3"
 DUMP = "pg_dump -U postgres -Fc notes"
 LOAD = "pg_restore -U postgres -d notes --clean --if-exists --single-transaction"
+LOAD_BUSYBOX = f". {shlex.quote(str(ROOT / 'examples/shop/testcluster.sh'))} && load_busybox"
 # Teaches the entry point of the tests a variable of the official image.
 READ_PASSWORD_FILE = (
     """RUN sed -i '2a [ -z "$POSTGRES_PASSWORD_FILE" ] || POSTGRES_PASSWORD=$(cat "$POSTGRES_PASSWORD_FILE")' """
@@ -167,11 +182,20 @@ def test_the_guides_show_the_files_of_the_examples() -> None:
         assert text == (ROOT / path).read_text(), path
 
 
-def follow(shell: Shell, guide: str) -> None:
-    steps = read_steps((GUIDES / guide).read_text())
+def follow(shell: Shell, guide: str, without: Sequence[str] = ()) -> None:
+    """Runs the commands of a guide, except those below the headings that begin with a text of `without`."""
+    sections = re.split(r"^##+ ", (GUIDES / guide).read_text(), flags=re.MULTILINE)
+    chosen = [section for section in sections if not section.startswith(tuple(without))]
+    assert len(sections) - len(chosen) == len(without), f"{guide} lacks one of the headings {without}"
+    steps = read_steps("".join(chosen))
     assert any(step.expected for step in steps), f"{guide} has no console block with output"
     for step in steps:
         run_step(shell, step)
+
+
+def prepare(shell: Shell, *commands: str) -> None:
+    for command in commands:
+        run_step(shell, Step(command))
 
 
 def shell_in_example(cluster: Cluster, example: str, directory: Path, *curl_options: object) -> Shell:
@@ -214,14 +238,14 @@ def add_python(daemon: Daemon, archives: Path) -> None:
     daemon.docker("import", "--change=ENV PATH=/usr/bin PIP_NO_INDEX=1", archive, "python:3.13-slim")
 
 
-@pytest.fixture
-def server(programs: Path, directory: Path) -> Iterator[Cluster]:
-    """A cluster of one machine. Its agent is stopped, as before GOAT was installed."""
+@contextlib.contextmanager
+def small_cluster(programs: Path, directory: Path, workers: int = 1) -> Iterator[Cluster]:
+    """Provides a cluster with one manager, and a Docker daemon for each worker."""
     cluster = Cluster(programs, directory)
     try:
-        cluster.testcluster("up", "--detach", "--no-echo", "--daemons", "--managers", "1", "--workers", "1")
+        cluster.testcluster("up", "--detach", "--no-echo", "--daemons", "--managers", "1", "--workers", workers)
         cluster.environment.update(re.findall(r"(GOAT_\w+)=(\S+)", cluster.testcluster("env")))
-        cluster.testcluster("stop", "w1")
+        cluster.wait_until_ready(workers)
         yield cluster
     finally:
         # This fails if the cluster has not started, which must not hide the reason.
@@ -229,10 +253,19 @@ def server(programs: Path, directory: Path) -> Iterator[Cluster]:
             cluster.testcluster("down")
 
 
+@pytest.fixture
+def server(programs: Path, directory: Path) -> Iterator[Cluster]:
+    """A cluster of one machine."""
+    with small_cluster(programs, directory) as cluster:
+        yield cluster
+
+
 def test_moving_from_compose(server: Cluster, archives: Path, directory: Path) -> None:
     compose = run(TOOLS / "conda", "docker-compose").strip()
     if not compose:
         pytest.skip("requires Compose: tests/tools/conda docker-compose install")
+    # Compose ran before GOAT was installed.
+    server.testcluster("stop", "w1")
     daemon = Daemon(server.daemon_of("w1"))
     server.environment.update(daemon.environment)
     plugins = Path(daemon.environment["DOCKER_CONFIG"], "cli-plugins")
@@ -240,16 +273,133 @@ def test_moving_from_compose(server: Cluster, archives: Path, directory: Path) -
     (plugins / "docker-compose").symlink_to(compose)
     add_postgres(daemon, archives)
     shell = shell_in_example(server, "gallery", directory)
-    for command in (
-        f". {shlex.quote(str(ROOT / 'examples/shop/testcluster.sh'))} && load_busybox",
+    prepare(
+        shell,
+        LOAD_BUSYBOX,
         "echo DB_PASSWORD=only-for-this-test >.env",
         "docker compose up --wait",
         """docker compose exec -T db psql -U postgres -c "CREATE TABLE pictures AS SELECT 'first.txt' AS name" gallery""",
         "testcluster start w1",
-    ):
-        run_step(shell, Step(command))
+    )
     server.wait_until_ready(workers=1)
     follow(shell, "from-compose.md")
+
+
+@contextlib.contextmanager
+def relay_to_w1(cluster: Cluster, address: str, port: int) -> Iterator[None]:
+    """Passes connections to the same port of w1. Pebble runs on loopback for the managers, and has no link to the workers' network."""
+    command = [str(word) for word in (*cluster.in_switch(), "busybox", "nc", "192.0.2.1", port)]
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            subprocess.call(command, stdin=self.request, stdout=self.request, timeout=READ_DEADLINE_S)
+
+    with socketserver.ThreadingTCPServer((address, port), Handler) as relay:
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+        try:
+            yield
+        finally:
+            relay.shutdown()
+
+
+@pytest.mark.requires("openssl", "pebble", "pebble-challtestsrv")
+def test_from_a_compose_project_to_https(server: Cluster, directory: Path) -> None:
+    pebble = Pebble(directory, own_address(), 80)
+    with relay_to_w1(server, pebble.address, pebble.http_port), pebble.name_server(), pebble.authority():
+        pebble.point("hello.example.org", [pebble.address])
+        server.goatctl("cluster", "settings", "--acme-directory", pebble.url, "--acme-ca", pebble.server_certificate)
+        shell = shell_in_example(server, "hello", directory, "--connect-to", "::192.0.2.1:", "--cacert", pebble.root)
+        prepare(shell, LOAD_BUSYBOX)
+        follow(shell, "https.md")
+        assert pebble.issued() == 1
+
+
+@pytest.fixture
+def two_servers(programs: Path, directory: Path) -> Iterator[Cluster]:
+    with small_cluster(programs, directory, workers=2) as cluster:
+        yield cluster
+
+
+def test_moving_from_swarm(two_servers: Cluster, archives: Path, directory: Path) -> None:
+    cluster = two_servers
+    cluster.goatctl("node", "drain", "w2")
+    cluster.testcluster("stop", "w2")
+    swarm = Daemon(cluster.daemon_of("w2"))
+    cluster.environment.update(swarm.environment)
+    for daemon in (Daemon(cluster.daemon_of("w1")), swarm):
+        add_postgres(daemon, archives)
+    shell = shell_in_example(cluster, "swarm", directory)
+    prepare(
+        shell,
+        LOAD_BUSYBOX,
+        "docker swarm init --advertise-addr 192.0.2.2",
+        "printf only-for-this-test >password.txt && docker secret create db-password password.txt",
+        "docker stack deploy -q --detach=false --resolve-image never -c stack.yaml shop",
+        """docker exec $(docker ps -q -f name=shop_db) psql -U postgres -c "CREATE TABLE orders AS SELECT 'a teapot' AS item" shop""",
+        "docker context create old --docker host=$DOCKER_HOST",
+        f"goatctl context export-docker new --docker-address {cluster.ip('m1')}:7776",
+        f"export SWARM_ROOT={swarm.directory}/root",
+        r'ssh() { shift; "${@/\/var\/lib\/docker/$SWARM_ROOT}"; }',
+    )
+    follow(shell, "from-swarm.md")
+    assert cluster.goatctl("exec", "shop-db.1", "cat", "/run/secrets/db-password") == "only-for-this-test"
+
+
+def shell_in_gallery(cluster: Cluster, archives: Path, store: Path) -> Shell:
+    """Gives w1 the images of the project `gallery`, and returns a shell with its variables and the keys of its store."""
+    daemon = Daemon(cluster.daemon_of("w1"))
+    add_postgres(daemon, archives)
+    cluster.environment.update(daemon.environment, BACKUP_STORE=str(store))
+    shell = shell_in_example(cluster, "gallery", cluster.root)
+    (shell.work / ".env").write_text("DB_PASSWORD=only-for-this-test\n")
+    (shell.work / "keys.env").write_text("AWS_ACCESS_KEY_ID=goat\nAWS_SECRET_ACCESS_KEY=only-for-this-test\n")
+    prepare(shell, LOAD_BUSYBOX)
+    return shell
+
+
+def query_gallery(cluster: Cluster, sql: str) -> str:
+    return cluster.goatctl("exec", "gallery-db.1", "psql", "-U", "postgres", "-At", "-c", sql, "gallery")
+
+
+def deploy_gallery(cluster: Cluster, shell: Shell) -> None:
+    prepare(shell, "goatctl volume import gallery_uploads ./uploads", "goatctl apply -f compose.yaml -f compose.goat.yaml --monitor 0")
+    query_gallery(cluster, "CREATE TABLE pictures AS SELECT 'first.txt' AS name")
+
+
+@pytest.mark.requires("openssl", "restic")
+def test_backups_and_a_rehearsed_restore(server: Cluster, archives: Path, directory: Path) -> None:
+    shell = shell_in_gallery(server, archives, directory / "store")
+    deploy_gallery(server, shell)
+    # A load into the real database would give the table another id.
+    identity = "SELECT name, tableoid, pg_postmaster_start_time() FROM pictures"
+    before = query_gallery(server, identity)
+    follow(shell, "backups.md")
+    assert query_gallery(server, identity) == before
+    run_step(shell, Step("curl http://192.0.2.1:8080/first.txt", ["An uploaded file"]))
+    assert sorted(row["name"] for row in server.read("volume", "ls")) == ["gallery_pgdata", "gallery_uploads"]
+
+
+@pytest.fixture(scope="module")
+def remains(programs: Path, archives: Path) -> Iterator[Path]:
+    """A directory with the store and the project of a cluster that was saved as its guide says, and then destroyed."""
+    with temporary_directory() as root:
+        with small_cluster(programs, root) as lost:
+            shell = shell_in_gallery(lost, archives, root / "store")
+            deploy_gallery(lost, shell)
+            follow(shell, "backups.md", without=["4. Rehearse", "5. Rehearse", "6. Remove the rehearsal"])
+        yield root
+
+
+@pytest.mark.requires("openssl", "restic")
+@pytest.mark.parametrize("without", [["From a snapshot"], ["From the project", "6. Switch"]], ids=["project", "snapshot"])
+def test_all_machines_are_lost(remains: Path, server: Cluster, archives: Path, without: list[str]) -> None:
+    shutil.copytree(remains / "store", server.root / "store")
+    shell = shell_in_gallery(server, archives, server.root / "store")
+    # The uploaded file must come from the store.
+    shutil.rmtree(shell.work / "uploads")
+    for name in ("backup-password.txt", "prod.snapshot"):
+        shutil.copy(remains / "gallery" / name, shell.work)
+    follow(shell, "all-machines-lost.md", without)
 
 
 @pytest.fixture(scope="module")
