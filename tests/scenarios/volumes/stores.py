@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 from support.cluster import SHELL, Cluster, started_cluster
 from support.programs import expect, output_of_failure, run, temporary_directory
-from support.restic import PASSWORD, restic
+from support.restic import PASSWORD, locked, locks, restic
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
@@ -255,3 +255,72 @@ def test_a_dump_that_sqlite_has_rolled_back_is_not_saved(cluster: Cluster, direc
     (cluster.files("data") / "db").write_text("BEGIN TRANSACTION;\nROLLBACK; -- due to errors\n")
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "backup", "data", *store, "--dump", "cat /data/db"), "the dump ends with a rollback")
+
+
+def held_in(directory: Path) -> str:
+    """Returns commands for a hook that create the file `held`, and wait until it is gone."""
+    return f"touch {directory}/held; while [ -e {directory}/held ]; do sleep 0.1; done"
+
+
+def test_a_foreign_lock_postpones_the_retention_with_a_warning(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "old", "--keep-last", 1)
+    hook.write_text(f'if [ "$1" = forget ] && mkdir {directory}/began 2>/dev/null; then {held_in(directory)}; fi')
+    save(cluster, directory, "new", "--detach")
+    wait_until("the retention has begun", (directory / "held").exists)
+    (backup,) = cluster.active_transfers()
+    with locked(directory / "store"):
+        (directory / "held").unlink()
+        wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    (ended,) = [row for row in cluster.read("volume", "transfers") if row["id"] == backup["id"]]
+    assert ended["phase"] == "done", ended
+    expect(ended["warning"], "old backups stay", "has locked the store")
+    assert len(cluster.read("volume", "backups", "data")) == 2
+
+
+def test_restic_does_not_inherit_the_oom_score_of_the_agent(cluster: Cluster, directory: Path, hook: Path) -> None:
+    # The agent resets the score after the start, and before it closes restic's input.
+    hook.write_text(f'if [ "$1" = version ]; then cat; echo $PPID >{directory}/agent; cat /proc/$$/oom_score_adj >{directory}/score; fi')
+    save(cluster, directory, "old")
+    of_agent = Path("/proc", (directory / "agent").read_text().strip(), "oom_score_adj")
+    before = of_agent.read_text()
+    try:
+        of_agent.write_text("-500")
+    except PermissionError:
+        pytest.skip("requires CAP_SYS_RESOURCE")
+    try:
+        save(cluster, directory, "new")
+    finally:
+        of_agent.write_text(before)
+    assert int((directory / "score").read_text()) == 0
+
+
+def test_a_backup_deletes_nothing_while_another_volume_is_restored(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "old", "--keep-last", 1)
+    hook.write_text(f'case "$*" in *--verify*) {held_in(directory)};; esac')
+    cluster.goatctl("volume", "restore", "data", "--as", "copy", "--to", cluster.node_of("data"), "--detach")
+    wait_until("the restore has chosen its backup", (directory / "held").exists)
+    (cluster.files("data") / "db").write_text("new")
+    backup = cluster.attempt("volume", "backup", "data")
+    (directory / "held").unlink()
+    wait_until("the restore has ended", lambda: not cluster.active_transfers())
+    assert backup.returncode == 0, backup
+    expect(backup.stderr, "a restore reads the store")
+    assert len(cluster.read("volume", "backups", "data")) == 2
+    assert (cluster.files("copy") / "db").read_text() == "old"
+
+
+def test_a_cancelled_backup_leaves_no_lock(cluster: Cluster, directory: Path) -> None:
+    began = cluster.files("data") / "began"
+    back_up(cluster, directory, "--dump", "sh -c 'echo part; touch /data/began; exec sleep 600'", "--detach")
+    wait_until("restic reads the dump", lambda: began.exists() and locks(directory / "store"))
+    cluster.goatctl("volume", "cancel", "data")
+    wait_until("the backup and its lock are gone", lambda: not cluster.active_transfers() and not locks(directory / "store"))
+    save(cluster, directory, "rows")
+    assert len(cluster.read("volume", "backups", "data")) == 1
+    assert restored(cluster) == "rows"
+
+
+def test_a_store_without_a_bucket_is_created(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text(f'case "$*" in *"cat config") [ -e {directory}/store/config ] || {{ echo "Fatal: NoSuchBucket" >&2; exit 1; }};; esac')
+    save(cluster, directory, "rows")
+    assert restic(directory / "store", "dump", "latest", "/_data/db") == "rows"
