@@ -3,7 +3,8 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::model::{
-    ImageInfo, Inventory, Job, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec, TaskState,
+    ImageInfo, Inventory, Job, Mode, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec, TaskState,
+    VolumeOptions,
 };
 use goat_core::state::command::Action;
 use goat_core::volumes::node_data::image_volume_warning;
@@ -151,4 +152,58 @@ fn a_volume_that_only_the_image_declares_is_named_unless_the_service_mounts_it()
         );
         assert_eq!(image_volume_warning(&leader.state, leader.service_row(id)).iter().count(), count);
     }
+}
+
+/// Returns a cluster whose first node runs the service from an image that declares these volumes.
+fn declaring(spec: ServiceSpec, paths: &[&str]) -> Leader {
+    let mut leader = Leader::new();
+    add_managers(&mut leader, 3);
+    let volumes = paths.iter().map(|path| (*path).to_owned()).collect();
+    let image = ImageInfo { reference: spec.image.clone(), size_bytes: 1, volumes };
+    leader.node(1, Inventory { images: vec![image], ..roomy() });
+    leader.start(1, spec);
+    leader.node(2, roomy());
+    leader
+}
+
+#[test]
+fn all_data_without_a_name_is_copied_before_a_remedy_replaces_its_task() {
+    for (mut spec, paths) in [(spec("db", 1), &["/data", "/keys"][..]), (mounting("", 1), &["/keys"][..])] {
+        spec.ports = vec![tcp(6379)];
+        spec.placement.constraints = vec![on_node("w1")];
+        let leader = declaring(spec, paths);
+        let findings = [without(&leader, "w1").findings, predictor(&leader).caveats()].concat();
+        for kind in [FindingKind::Service, FindingKind::Volume, FindingKind::Port, FindingKind::Reservations] {
+            let remedy = &findings.iter().find(|it| it.kind == kind).expect("it is found").remedy;
+            assert!(remedy.contains("cp 'db.1:/data'") && remedy.contains("cp 'db.1:/keys'"), "{remedy}");
+        }
+    }
+}
+
+#[test]
+fn each_replica_is_advised_a_volume_of_its_own() {
+    let findings = without(&declaring(spec("db", 2), &["/data"]), "w1").findings;
+    assert!(findings.iter().any(|it| it.remedy.ends_with("'VOLUME-{{.Task.Slot}}:/data'")), "{findings:?}");
+}
+
+#[test]
+fn a_constraint_stays_if_it_keeps_further_writers_from_a_server() {
+    let mut nfs = mounting("data", 1);
+    nfs.mounts[0].volume =
+        Some(VolumeOptions { options: [("type".into(), "nfs".into())].into(), ..Default::default() });
+    for mut spec in [nfs, mounting("/mnt/nas/db", 1)] {
+        spec.mode = Mode::Global;
+        spec.placement.constraints = vec![on_node("w1")];
+        let [remedy] = &remedies(spec.clone(), FindingKind::Service)[..] else { panic!("{spec:?}") };
+        assert!(remedy.starts_with("# no remedy: without its constraint"), "{remedy}");
+    }
+}
+
+#[test]
+fn a_finding_says_that_its_remedy_was_not_tried() {
+    let leader = declaring(ServiceSpec { ports: (8_000..8_016).map(tcp).collect(), ..spec("web", 1) }, &[]);
+    let mut prediction = without(&leader, "w1");
+    predictor(&leader).try_remedies(&mut prediction);
+    // A second replica is the first of 17 remedies.
+    assert_eq!(prediction.findings.iter().filter(|it| it.text.contains("was not tried")).count(), 1);
 }

@@ -2,17 +2,16 @@
 
 import itertools
 import json
-import os
 import shutil
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster
-from support.programs import TIMEOUT_SECONDS, environment_with, expect
+from support.programs import TIMEOUT_SECONDS, expect
 from support.projects import Project, project_cluster, service
+from support.terminal import on_terminal
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
@@ -315,24 +314,6 @@ def test_a_second_stack_does_not_write_the_same_directory_of_a_server(cluster: C
     checkout = Project(cluster, project.directory, "checkout")
     checkout.write({"db": unplaced}, volumes=volumes)
     expect(checkout.refusal("--detach"), "would both write")
-
-
-def on_terminal(cluster: Cluster, answer: str, *words: object) -> int:
-    """Runs goatctl on a terminal, types an answer, and returns the exit code."""
-    keyboard, terminal = os.openpty()
-    os.write(keyboard, f"{answer}\n".encode())
-    ended = subprocess.run(
-        cluster.command(*words, "--quiet"),
-        stdin=terminal,
-        stdout=subprocess.DEVNULL,
-        stderr=terminal,
-        env=environment_with(cluster.environment),
-        timeout=TIMEOUT_SECONDS,
-        check=False,
-    )
-    os.close(terminal)
-    os.close(keyboard)
-    return ended.returncode
 
 
 def test_a_drain_asks_on_a_terminal_before_it_stops_a_service(cluster: Cluster) -> None:

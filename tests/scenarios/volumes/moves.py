@@ -18,6 +18,7 @@ from support.sample_data import (
     other_than,
     wait_for_writer,
 )
+from support.terminal import on_terminal
 from support.waiting import wait_until
 from support.webhook import Receiver, webhook_of
 
@@ -145,16 +146,36 @@ def test_a_drain_takes_the_volumes_along(cluster: Cluster) -> None:
     cluster.remove_spare_copies()
 
 
-def test_data_that_only_the_image_declares_is_named_and_gets_no_second_replica(cluster: Cluster) -> None:
+def create_queue(cluster: Cluster) -> None:
+    """Creates a service with a file in a volume that only its image declares."""
     for worker in WORKERS:
         cluster.docker(worker, "/images/create?fromSrc=-&repo=queue:1&changes=VOLUME%20/data", "-X", "POST", "-T", cluster.root / "image.tar")
     command = ["queue:1", "--", "sh", "-c", "trap exit TERM; while sleep 0.1; do :; done"]
     created = cluster.attempt("service", "create", "--name", "queue", "--monitor", "2s", *command)
     expect(created.stderr, 'the image of queue keeps data in "/data"')
+    cluster.goatctl("exec", "queue.1", "--", "sh", "-c", "echo jobs >/data/db")
+
+
+def test_a_drain_asks_before_it_discards_data_that_only_the_image_declares(cluster: Cluster) -> None:
+    create_queue(cluster)
+    home = cluster.running("queue")[0]["node"]
+    expect(cluster.attempt("node", "drain", home, "--dry-run").stderr, 'discards the data of queue in "/data"')
+    for command in ("node drain", "node drain --move-volumes", "cluster leave"):
+        assert on_terminal(cluster, "n", *command.split(), home) == 1
+    assert cluster.goatctl("exec", "queue.1", "cat", "/data/db") == "jobs\n"
+    cluster.goatctl("node", "drain", home)
+    cluster.goatctl("node", "activate", home)
+
+
+def test_data_that_only_the_image_declares_is_named_and_gets_no_second_replica(cluster: Cluster, directory: Path) -> None:
+    create_queue(cluster)
     (loss,) = cluster.what_if(cluster.running("queue")[0]["node"])["losses"]
     remedies = {finding["kind"]: finding["remedy"] for finding in loss["findings"]}
     expect(remedies["service"], "# no remedy", "/data")
-    cluster.goatctl(*shlex.split(remedies["volume"].replace("VOLUME", "queued"))[1:], "--monitor", "0")
+    recipe = remedies["volume"].replace("VOLUME", "queued").replace("UID:GID", "0:0").replace("DIRECTORY", str(directory / "copy"))
+    for step in recipe.removeprefix("# with your names: ").split(" && "):
+        cluster.goatctl(*shlex.split(step)[1:])
+    assert cluster.goatctl("exec", "queue.1", "cat", "/data/db") == "jobs\n"
     assert "only its image" not in cluster.refusal("what-if")
 
 
