@@ -65,7 +65,7 @@ pub(super) fn find(state: &State, now_ms: u64, prediction: &Prediction) -> Vec<F
     for (effect, spec) in affected {
         findings.extend(search.service(effect, spec));
         findings.extend(search.image(spec));
-        findings.extend(search.image_volume(effect));
+        findings.extend(search.image_volume(effect, spec));
         findings.extend(search.entrances(effect, spec));
     }
     let copies = prediction.loss.nodes.iter().flat_map(|node| state.volumes().of_node(*node));
@@ -116,23 +116,24 @@ impl Search<'_> {
         };
         let lost_volume =
             self.prediction.loss.nodes.iter().flat_map(|node| self.state.volumes().of_node(*node)).find(is_lost);
+        let keeping_data = |usual: Remedy| remedies::keeping_data(self.state, effect.id, spec, usual);
         match (lost_volume, spec.placement.constraints.first()) {
             // Without a lease, such a task could run next to its replacement.
             _ if effect.reason == LEASE_ENDS && !remedies::needs_one_instance(spec) => {
-                remedies::keep_running(effect.id, spec)
+                keeping_data(remedies::keep_running(effect.id, spec))
             }
             (Some(row), _) => remedies::back_up(self.state, &row.name).into(),
             _ if !self.prediction.keeps_quorum() => format!("{ADD_MACHINE} --role manager").into(),
             _ if effect.effect == Effect::Moves && effect.before == 1 => {
                 remedies::second_replica(self.state, effect.id, spec, self.unmounted_path(effect))
             }
-            _ if effect.effect == Effect::Moves => "goatctl rebalance".into(),
-            (_, Some(first)) if has_only_excluded => remedies::remove_constraint(effect.id, spec, first),
+            _ if effect.effect == Effect::Moves => keeping_data("goatctl rebalance".into()),
+            (_, Some(first)) if has_only_excluded => keeping_data(remedies::remove_constraint(effect.id, spec, first)),
             _ if self.image(spec).is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
                 format!("goatctl image push {}", spec.image).into()
             }
             _ if volume::path_mounts(spec).next().is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
-                remedies::path_to_volume(spec)
+                keeping_data(remedies::path_to_volume(spec))
             }
             _ => ADD_MACHINE.into(),
         }
@@ -144,13 +145,11 @@ impl Search<'_> {
         unmounted_image_volume(self.state, lost.find(|task| task.service == effect.id && task.is_ready())?)
     }
 
-    fn image_volume(&self, effect: &ServiceEffect) -> Option<Finding> {
+    fn image_volume(&self, effect: &ServiceEffect, spec: &ServiceSpec) -> Option<Finding> {
         let name = &effect.name;
         let path = self.unmounted_path(effect)?;
         let text = format!("{name} loses the data in {path:?}, where only its image declares a volume");
-        let remedy =
-            format!("goatctl service update {name} --mount-add {}", remedies::quoted(&format!("VOLUME:{path}")));
-        let remedy = Remedy::from(remedy).with_caution("a new volume there starts empty once");
+        let remedy = remedies::name_volumes(self.state, effect.id, spec);
         Some(Finding::new(FindingKind::Volume, format!("{path}:{name}"), text, remedy))
     }
 
@@ -158,9 +157,11 @@ impl Search<'_> {
         let on = &row.node_name;
         if let Some((path, service)) = split_path_record(&row.name) {
             let has_copy = self.nodes_left().any(|node| self.state.volumes().get(&row.name, node.id).is_some());
-            let spec = &self.state.service_by_name(service).filter(|_| !has_copy)?.spec;
+            let owner = self.state.service_by_name(service).filter(|_| !has_copy)?;
+            let remedy =
+                remedies::keeping_data(self.state, owner.id, &owner.spec, remedies::path_to_volume(&owner.spec));
             let text = format!("the data of {service} in {path:?} was seen only on {on}");
-            return Some(Finding::new(FindingKind::Volume, path, text, remedies::path_to_volume(spec)));
+            return Some(Finding::new(FindingKind::Volume, path, text, remedy));
         }
         let name = &row.name;
         if untied_service(self.state, name).is_some() {
@@ -225,6 +226,7 @@ impl Search<'_> {
             let number = port.host_port;
             let text = format!("port {number} of {name} is published only there, so its clients need another address");
             let remedy = remedies::publish_on_all_nodes(effect.id, spec, *port);
+            let remedy = remedies::keeping_data(self.state, effect.id, spec, remedy);
             Finding::new(FindingKind::Port, number.to_string(), text, remedy)
         });
         routes.chain(ports).collect()
@@ -238,12 +240,15 @@ pub(super) fn caveats(state: &State) -> Vec<Finding> {
     let running = state.services().filter(|service| state.running(service.id) > 0);
     let names: BTreeSet<&String> =
         running.map(|service| &*service.spec).filter(is_unsized).map(|spec| &spec.name).collect();
-    let finding = names.first().map(|first| {
+    let finding = names.first().and_then(|name| state.service_by_name(name)).map(|service| {
+        let first = &service.spec.name;
         let text = format!(
             "no memory is reserved for {}: the other machines may have less room than this answer assumes",
             list(&names)
         );
-        Finding::new(FindingKind::Reservations, *first, text, format!("goatctl service update {first} --memory SIZE"))
+        let usual = format!("goatctl service update {first} --memory SIZE").into();
+        let remedy = remedies::keeping_data(state, service.id, &service.spec, usual);
+        Finding::new(FindingKind::Reservations, first, text, remedy)
     });
     Vec::from_iter(finding)
 }

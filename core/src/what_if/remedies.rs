@@ -1,4 +1,6 @@
-//! The commands that findings advise. None may give data a second writer, or publish what was private.
+//! The commands that findings advise. None may discard data, give it a second writer, or publish what was private.
+
+use std::collections::BTreeSet;
 
 use super::{Finding, Prediction, Predictor};
 use crate::model::backup::BackupMethod;
@@ -10,6 +12,9 @@ pub(super) const ADD_MACHINE: &str = "goatctl machine add USER@HOST";
 /// Remedies of one loss that are tried, and the number of tasks up to which any is. Each costs a further prediction.
 const MAX_TRIED: usize = 16;
 const MAX_TASKS: usize = 500;
+/// The end of the name of a volume that each replica has for itself: in a mount, and in a command for one replica.
+const OF_EACH_SLOT: &str = "-{{.Task.Slot}}";
+const OF_ONE_SLOT: &str = "-SLOT";
 
 #[derive(Debug, Clone)]
 pub(super) struct Remedy {
@@ -39,7 +44,7 @@ impl From<&str> for Remedy {
 }
 
 /// Returns a text as one word of a shell.
-pub(super) fn quoted(text: &str) -> String {
+fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
@@ -111,14 +116,70 @@ pub(super) fn publish_on_all_nodes(id: ServiceId, spec: &ServiceSpec, port: Port
 /// placeholders, the line would only stop the service, so it is a comment.
 pub(super) fn path_to_volume(spec: &ServiceSpec) -> Remedy {
     let name = &spec.name;
-    let Mode::Replicated { replicas } = spec.mode else {
-        return format!("# no remedy: each task of {name} has the data of its own node").into();
-    };
+    let Mode::Replicated { replicas } = spec.mode else { return data_on_each_node(name) };
+    if !volume::path_mounts(spec).all(|mount| volume::has_one_writer(mount, spec)) {
+        return format!("# no remedy: the replicas of {name} use one path, and would all write one volume").into();
+    }
+    let (repeated, one, each) =
+        if replicas > 1 { (", and an import for each SLOT", OF_ONE_SLOT, OF_EACH_SLOT) } else { ("", "", "") };
     Remedy::from(format!(
-        "# with your names: goatctl service scale {name} 0 && goatctl volume import VOLUME DIRECTORY && \
-         goatctl service update {name} --mount-add VOLUME:TARGET && goatctl service scale {name} {replicas}"
+        "# with your names{repeated}: goatctl service scale {name} 0 && goatctl volume import VOLUME{one} DIRECTORY && \
+         goatctl service update {name} --mount-add 'VOLUME{each}:TARGET' && goatctl service scale {name} {replicas}"
     ))
     .with_caution("the import reads the directory on the machine on which goatctl runs")
+}
+
+fn data_on_each_node(name: &str) -> Remedy {
+    format!("# no remedy: each task of {name} has the data of its own node").into()
+}
+
+/// Returns the paths of the volumes that end with the present tasks of a service: anonymous ones, and those of the image.
+fn unnamed_volumes(state: &State, id: ServiceId) -> BTreeSet<&str> {
+    let mut paths = BTreeSet::new();
+    for task in state.tasks_of_service(id).filter(|task| task.holds_resources()) {
+        let (Some(spec), Some(node)) = (state.spec_of(task), task.node.and_then(|id| state.node(id))) else { continue };
+        paths.extend(volume::anonymous_data(spec).map(|mount| mount.target.as_str()));
+        paths.extend(volume::lost_image_volumes(spec, &node.inventory.images));
+    }
+    paths
+}
+
+/// Takes a remedy that may replace the tasks of a service. If data would end with them, returns the way to keep that instead.
+pub(super) fn keeping_data(state: &State, id: ServiceId, spec: &ServiceSpec, usual: Remedy) -> Remedy {
+    if unnamed_volumes(state, id).into_iter().all(volume::is_scratch_path) {
+        return usual;
+    }
+    name_volumes(state, id, spec)
+}
+
+/// One update mounts all new volumes, since it discards those that it leaves out. Pasted with its placeholders, the line could
+/// start tasks empty, so it is a comment.
+pub(super) fn name_volumes(state: &State, id: ServiceId, spec: &ServiceSpec) -> Remedy {
+    let name = &spec.name;
+    let Mode::Replicated { replicas } = spec.mode else { return data_on_each_node(name) };
+    let only_task = state.tasks_of_service(id).find(|task| replicas == 1 && task.holds_resources());
+    let slot = only_task.map_or_else(|| "SLOT".to_owned(), |task| task.slot.to_string());
+    let node = only_task.and_then(|task| state.node(task.node?)).map_or("NODE", |node| node.name.as_str());
+    let (one, each) = if replicas > 1 { (OF_ONE_SLOT, OF_EACH_SLOT) } else { ("", "") };
+    let mut copies = Vec::new();
+    let mut mounts = Vec::new();
+    for (index, path) in unnamed_volumes(state, id).into_iter().enumerate() {
+        let number = if index == 0 { String::new() } else { (index + 1).to_string() };
+        let directory = format!("DIRECTORY{number}{one}");
+        copies.push(format!("goatctl cp {} {directory}", quoted(&format!("{name}.{slot}:{path}"))));
+        copies.push(format!("goatctl volume import VOLUME{number}{one} {directory} --owner UID:GID --to {node}"));
+        mounts.push(format!("--mount-add {}", quoted(&format!("VOLUME{number}{each}:{path}"))));
+    }
+    let copies = copies.join(" && ");
+    let update = format!("goatctl service update {name} {}", mounts.join(" "));
+    let text = if replicas > 1 {
+        format!("# with your names, for each SLOT: {copies}; then once: {update}")
+    } else {
+        format!("# with your names: {copies} && {update}")
+    };
+    // A line break in a path would end the comment.
+    Remedy::from(text.replace(char::is_control, "?"))
+        .with_caution("a new task starts empty, so first copy the data to a named volume while nothing writes it")
 }
 
 /// A restore must not run if the line is pasted now, so it stands in a comment.
