@@ -89,6 +89,17 @@ pub(super) fn second_replica(state: &State, id: ServiceId, spec: &ServiceSpec, i
 }
 
 pub(super) fn remove_constraint(id: ServiceId, spec: &ServiceSpec, constraint: &Constraint) -> Remedy {
+    // Each further node gets a task of a global service, and a path may be on a server.
+    let common_path = volume::exclusive_mounts(spec)
+        .find(|mount| spec.mode == Mode::Global && mount.source.starts_with('/') && !volume::is_of_one_node(mount));
+    if let Some(mount) = volume::contended_mount(spec).or(common_path) {
+        let name = &spec.name;
+        return format!(
+            "# no remedy: without its constraint, {name} could write {:?} from several nodes",
+            mount.source
+        )
+        .into();
+    }
     let text = quoted(&format!("{}{}{}", constraint.label, constraint.operator(), constraint.value));
     update(id, spec, &format!("--constraint-rm {text}"), |spec| {
         spec.placement.constraints.retain(|other| other != constraint)
