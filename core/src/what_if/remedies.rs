@@ -217,12 +217,12 @@ pub(super) fn back_up(state: &State, name: &str) -> String {
 impl Predictor {
     /// Applies each remedy that is a change of a service to a copy of the cluster, and withdraws those that do not help.
     pub fn try_remedies(&self, prediction: &mut Prediction) {
-        if self.state().tasks().nth(MAX_TASKS).is_some() {
-            return;
-        }
+        let most_tried = if self.state().tasks().nth(MAX_TASKS).is_some() { 0 } else { MAX_TRIED };
         let mut findings = std::mem::take(&mut prediction.findings);
-        for finding in findings.iter_mut().filter(|finding| finding.change.is_some()).take(MAX_TRIED) {
-            if !self.helps(finding, prediction) {
+        for (index, finding) in findings.iter_mut().filter(|finding| finding.change.is_some()).enumerate() {
+            if index >= most_tried {
+                finding.text.push_str("; the remedy was not tried, so it may not help");
+            } else if !self.helps(finding, prediction) {
                 finding.remedy = "# no remedy is known: the usual one would not help in this cluster".into();
                 finding.change = None;
                 finding.caution = None;
