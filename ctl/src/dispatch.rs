@@ -189,7 +189,7 @@ async fn run_node(context: &CommandContext, command: NodeCommand) -> Result<(), 
         NodeCommand::Ls { state, list } => node::ls(context, state, &list).await,
         NodeCommand::Inspect { reference, read } => node::inspect(context, reference, &read).await,
         NodeCommand::Drain { reference, deadline, force, options, wait } => {
-            if !node::prepare_drain(context, &reference, options, &wait).await? {
+            if !node::prepare_drain(context, &reference, options, force, &wait).await? {
                 return Ok(());
             }
             node::drain(context, reference, node::Drain { deadline, force, is_leaving: false }, &wait).await

@@ -71,7 +71,7 @@ pub async fn leave(
             }
             manager::set_role(context, name, ManagerRole::Removed, false, wait).await
         }
-        JoinRole::Worker if !node::prepare_drain(context, &name, options, wait).await? => Ok(()),
+        JoinRole::Worker if !node::prepare_drain(context, &name, options, drain.force, wait).await? => Ok(()),
         JoinRole::Worker => {
             let is_empty = node::drain_until_empty(context, &name, drain, wait).await?;
             if is_empty {

@@ -23,6 +23,7 @@ use crate::rows::{NodePage, NodeRow};
 use crate::values::duration_ms;
 use crate::wait::{DrainWait, WaitOutcome, wait};
 use stranded::Choice;
+pub use stranded::confirm_data_loss;
 
 pub async fn ls(context: &CommandContext, state: Option<String>, flags: &ListFlags) -> Result<(), Failure> {
     let (client, out) = (&context.client, context.out);
@@ -143,13 +144,15 @@ pub struct Drain {
     pub is_leaving: bool,
 }
 
-/// Moves the volumes if that is wanted, and shows what the drain will do. Returns `false` after a dry run.
+/// Asks about data that would be lost, moves the volumes if that is wanted, and shows what the drain will do. Returns `false` after a dry run.
 pub async fn prepare_drain(
     context: &CommandContext,
     reference: &str,
     options: DrainFlags,
+    force: bool,
     flags: &WaitFlags,
 ) -> Result<bool, Failure> {
+    confirm_data_loss(context, reference, force || options.dry_run).await?;
     if options.move_volumes && !options.dry_run {
         stranded::move_volumes(context, reference, flags).await?;
     }
@@ -300,6 +303,7 @@ pub async fn update(
     removed: Vec<String>,
 ) -> Result<(), Failure> {
     if availability.as_deref() == Some("drain") {
+        confirm_data_loss(context, &reference, false).await?;
         stranded::confirm(context, &reference, false, false).await?;
     }
     let key = |key: String| format!("{OPERATOR_LABEL_PREFIX}{key}");

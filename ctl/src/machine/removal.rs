@@ -54,6 +54,7 @@ pub(super) async fn run(
     let wait = WaitFlags { detach: false, wait_timeout: flags.wait_timeout, quiet: false };
     let live_node = node.filter(|node| node.state == "ready");
     if let Some(node) = live_node {
+        node::confirm_data_loss(context, &node.id, force).await?;
         node::drain_until_empty(context, &node.id, node::Drain { deadline: None, force, is_leaving: true }, &wait)
             .await?;
     }

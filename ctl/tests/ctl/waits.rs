@@ -30,7 +30,7 @@ async fn a_failure_after_acceptance_says_that_the_change_was_accepted() {
     let manager = Manager::start().with_service("web", 1);
     for (line, answered, text) in [
         ("service scale web 2 -d --timeout 1s", 2, "hint: the change was accepted (service service00101)"),
-        ("node drain w1 -d --timeout 1s", 1, "hint: the change was accepted (node node0000000w1)"),
+        ("node drain w1 -d --timeout 1s", 2, "hint: the change was accepted (node node0000000w1)"),
     ] {
         manager.set_default_fault(None);
         manager.set_fault_after(answered, Fault::Refuse(Code::Unavailable, "no leader"));

@@ -1,14 +1,16 @@
-//! Names the services that a drain would stop because their data is on the node, before anything stops.
+//! Names the services that a drain would stop because their data is on the node, and the data that it would discard,
+//! before anything stops.
 
 use std::collections::BTreeSet;
 
-use goat_core::model::ServiceSpec;
 use goat_core::model::text::list;
-use goat_core::model::volume::{binding_mounts, may_be_named, path_mounts, split_path_record};
-use goat_proto::v1::{ListTasksRequest, Volume};
+use goat_core::model::volume::{binding_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record};
+use goat_core::model::{Inventory, ServiceSpec};
+use goat_proto::v1::{GetNodeRequest, GetTaskRequest, ListTasksRequest, Task, Volume};
+use tonic::Code;
 
 use crate::cli::{ConvergeFlags, WaitFlags};
-use crate::client::Client;
+use crate::client::{Client, Control};
 use crate::cmd::confirmation;
 use crate::cmd::volume::transfer;
 use crate::command_context::CommandContext;
@@ -61,6 +63,57 @@ pub async fn confirm(context: &CommandContext, node: &str, force: bool, can_move
     }
 }
 
+/// Warns of the volumes that only images declare, which end with their tasks. Asks like [`confirm`].
+pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool) -> Result<(), Failure> {
+    let discarded = find_discarded(&context.client, node).await?;
+    for (service, path) in &discarded {
+        print_stderr(&format!(
+            "warning: the drain discards the data of {service} in {path:?}, where only its image declares a volume; \
+             to keep it, first fill a named volume with `goatctl cp` and `goatctl volume import`, and mount it there"
+        ));
+    }
+    if discarded.is_empty() || force || !confirmation::can_ask() {
+        return Ok(());
+    }
+    match confirmation::ask("Discard this data? [y/N]")?.as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::failed(format!("{node} was not drained: not confirmed"))),
+    }
+}
+
+/// Returns the names of services, each with a path.
+async fn find_discarded(client: &Client, node: &str) -> Result<BTreeSet<(String, String)>, Failure> {
+    let mut discarded = BTreeSet::new();
+    let request = GetNodeRequest { read: None, reference: node.to_owned() };
+    // The drain itself refuses a wrong name.
+    let found = client.unary_unless(&[Code::NotFound, Code::InvalidArgument], request, Control::get_node).await?;
+    let Some(node) = found else { return Ok(discarded) };
+    let images = Inventory::from(node.inventory.unwrap_or_default()).images;
+    if images.iter().all(|image| image.volumes.is_empty()) {
+        return Ok(discarded);
+    }
+    // During an update, a task may have another spec than its service.
+    let mut versions = BTreeSet::new();
+    for task in wanted_tasks(client, node.id).await? {
+        if !versions.insert((task.service_id, task.spec_version)) {
+            continue;
+        }
+        let request = GetTaskRequest { read: None, reference: task.id };
+        let detail = client.unary_unless(&[Code::NotFound], request, Control::get_task).await?;
+        let Some(wire) = detail.and_then(|detail| detail.spec) else { continue };
+        let spec = spec_of(Some(&wire))?;
+        discarded.extend(lost_image_volumes(&spec, &images).map(|path| (spec.name.clone(), path.to_owned())));
+    }
+    Ok(discarded)
+}
+
+async fn wanted_tasks(client: &Client, node: String) -> Result<Vec<Task>, Failure> {
+    let request = ListTasksRequest { node, ..ListTasksRequest::default() };
+    let mut tasks = client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
+    tasks.retain(|task| task.desired == "running" && task.state().is_some_and(|it| !it.is_terminal()));
+    Ok(tasks)
+}
+
 /// Moves the volumes of a node. Fails if a service still needs one there, since the drain would stop it.
 pub async fn move_volumes(context: &CommandContext, node: &str, flags: &WaitFlags) -> Result<(), Failure> {
     transfer::move_volumes_off(context, node, &ConvergeFlags::for_move(flags)).await?;
@@ -83,11 +136,8 @@ async fn find(client: &Client, node: &str) -> Result<Stranded, Failure> {
     if data.is_empty() {
         return Ok(stranded);
     }
-    let request = ListTasksRequest { node: data[0].node_id.clone(), ..ListTasksRequest::default() };
-    let tasks = client.find_tasks(request).await?.map(|reply| reply.tasks).unwrap_or_default();
-    let wanted =
-        tasks.iter().filter(|task| task.desired == "running" && task.state().is_some_and(|it| !it.is_terminal()));
-    let present: BTreeSet<&String> = wanted.map(|task| &task.service_id).collect();
+    let tasks = wanted_tasks(client, data[0].node_id.clone()).await?;
+    let present: BTreeSet<&String> = tasks.iter().map(|task| &task.service_id).collect();
     for service in client.list_services(None).await?.services.iter().filter(|service| present.contains(&service.id)) {
         let spec = spec_of(service.spec.as_ref())?;
         if binding_mounts(&spec).any(|mount| data.iter().any(|row| may_be_named(mount, &spec, &row.name))) {
