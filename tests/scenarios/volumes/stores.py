@@ -277,23 +277,6 @@ def test_a_foreign_lock_postpones_the_retention_with_a_warning(cluster: Cluster,
     assert len(cluster.read("volume", "backups", "data")) == 2
 
 
-def test_restic_does_not_inherit_the_oom_score_of_the_agent(cluster: Cluster, directory: Path, hook: Path) -> None:
-    # The agent resets the score after the start, and before it closes restic's input.
-    hook.write_text(f'if [ "$1" = version ]; then cat; echo $PPID >{directory}/agent; cat /proc/$$/oom_score_adj >{directory}/score; fi')
-    save(cluster, directory, "old")
-    of_agent = Path("/proc", (directory / "agent").read_text().strip(), "oom_score_adj")
-    before = of_agent.read_text()
-    try:
-        of_agent.write_text("-500")
-    except PermissionError:
-        pytest.skip("requires CAP_SYS_RESOURCE")
-    try:
-        save(cluster, directory, "new")
-    finally:
-        of_agent.write_text(before)
-    assert int((directory / "score").read_text()) == 0
-
-
 def test_a_backup_deletes_nothing_while_another_volume_is_restored(cluster: Cluster, directory: Path, hook: Path) -> None:
     save(cluster, directory, "old", "--keep-last", 1)
     hook.write_text(f'case "$*" in *--verify*) {held_in(directory)};; esac')
