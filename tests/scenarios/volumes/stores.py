@@ -307,3 +307,22 @@ def test_a_store_without_a_bucket_is_created(cluster: Cluster, directory: Path, 
     hook.write_text(f'case "$*" in *"cat config") [ -e {directory}/store/config ] || {{ echo "Fatal: NoSuchBucket" >&2; exit 1; }};; esac')
     save(cluster, directory, "rows")
     assert restic(directory / "store", "dump", "latest", "/_data/db") == "rows"
+
+
+def test_a_return_to_an_earlier_store_does_not_restore_its_old_backup_unasked(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory / "a", "old")
+    save(cluster, directory / "b", "new", "--keep-last", 2)
+    ended = cluster.attempt("volume", "backup", "data", "--store", directory / "a/store", "--schedule", "0 3 29 2 *")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "--store", "--backup")
+    expect(ended.stderr, "--keep-last 2 does not apply")
+    assert restored(cluster, "--store", directory / "b/store") == "new"
+
+
+def test_the_stored_load_command_does_not_get_the_dump_of_another_command_unasked(cluster: Cluster, directory: Path) -> None:
+    (cluster.files("data") / "db").write_text("rows")
+    back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'")
+    cluster.goatctl("volume", "backup", "data", "--schedule", "0 3 29 2 *")
+    back_up(cluster, directory, "--dump", "echo other")
+    regular = cluster.read("volume", "backups", "data")[0]["id"][:8]
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "another command", f"--backup {regular}")
+    assert restored(cluster, "--backup", regular) == "rows"
