@@ -163,6 +163,19 @@ pub fn place_of(repository: &str) -> &str {
     repository.trim_end_matches('/')
 }
 
+impl BackupSettings {
+    /// Whether they belong to a schedule or a stack, so that a backup by hand does not replace them.
+    pub fn are_lasting(&self) -> bool {
+        self.schedule.is_some() || !self.stack.is_empty()
+    }
+
+    /// Whether a backup by hand is a dump that the stored load command may not be meant for.
+    pub fn keeps_other_dump(&self, by_hand: &BackupMethod) -> bool {
+        let is_dump = |method: &BackupMethod| matches!(method, BackupMethod::Dump { .. });
+        self.are_lasting() && is_dump(&self.method) && is_dump(by_hand) && self.method != *by_hand
+    }
+}
+
 impl VolumeBackups {
     /// Returns the life that the backups continue; `None` if none is known to be in the store.
     pub fn saved_life(&self) -> Option<LifeId> {

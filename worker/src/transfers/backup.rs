@@ -43,6 +43,7 @@ pub(super) async fn run(
         node: job.machine.identity.node_id(),
         started_at_ms: backup.started_at_ms,
         is_extra: backup.is_extra,
+        has_other_command: backup.has_other_command,
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
         is_confirmed: backup.is_confirmed || life.is_none(),
     };

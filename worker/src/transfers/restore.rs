@@ -95,8 +95,8 @@ fn check_last_is_listed(restore: &RestoreOrder, snapshots: &[Snapshot]) -> Resul
         return Ok(());
     }
     Err(Error::permanent(format!(
-        "the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store; `goatctl volume backups {volume}` \
-         lists the older ones, and --backup ID restores one"
+        "the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store; if the volume has had another store, \
+         name that with --store; `goatctl volume backups {volume}` lists the older ones, and --backup ID restores one"
     )))
 }
 

@@ -164,10 +164,8 @@ pub(in crate::state) fn record_success(
     settings: &BackupSettings,
     last: CompletedBackup,
 ) {
-    let is_by_hand = |settings: &BackupSettings| settings.schedule.is_none() && settings.stack.is_empty();
-    // A backup by hand must not replace the settings of a schedule or of a stack.
-    let has_lasting_settings = apply.state.backups_of(volume).is_some_and(|row| !is_by_hand(&row.settings));
-    if is_by_hand(settings) && !has_lasting_settings {
+    let has_lasting_settings = apply.state.backups_of(volume).is_some_and(|row| row.settings.are_lasting());
+    if !settings.are_lasting() && !has_lasting_settings {
         // In a full table the backup has no record, and exists all the same.
         let _ = set_backups(apply, volume, Some(settings));
     }

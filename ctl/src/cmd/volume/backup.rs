@@ -62,16 +62,10 @@ pub async fn set(
 
 pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
     let client = &context.client;
-    let name = args.name;
+    let name = args.name.clone();
     let known = stored_settings(client, &name).await?;
     if args.forget {
-        let has_count =
-            [args.keep_last, args.keep_daily, args.keep_weekly, args.keep_monthly].iter().any(Option::is_some);
-        if has_count || args.store.password_secret.is_some() || args.store.credentials_secret.is_some() {
-            print_stderr("warning: --forget deletes all stored options, so the others that you have named are ignored");
-        }
-        set(client, &name, None, false).await?;
-        return report(context, &name, "has no settings for backups");
+        return forget(context, &args).await;
     }
     // A schedule may come before its volume.
     if known.method.is_empty() && args.schedule.is_none() {
@@ -96,7 +90,14 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     let store = store_of(args.store, known.store.clone(), &name)?;
     // The retention of one store must not delete the backups in another.
     let is_same = known.store.is_some_and(|known| place_of(&known.repository) == place_of(&store.repository));
-    let kept = |count: u32| if is_same { count } else { 0 };
+    let kept = |period: &str, count: u32| {
+        if !is_same && count > 0 {
+            print_stderr(&format!(
+                "note: --keep-{period} {count} does not apply to another store, unless you repeat it"
+            ));
+        }
+        if is_same { count } else { 0 }
+    };
     let settings = BackupSettings {
         method,
         dump_command,
@@ -104,10 +105,10 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         load_command: args.load.map_or(known_load, |command| command.0),
         schedule: args.schedule.clone().unwrap_or(known.schedule),
         time_zone: args.time_zone.unwrap_or(known.time_zone),
-        keep_last: args.keep_last.unwrap_or(kept(known.keep_last)),
-        keep_daily: args.keep_daily.unwrap_or(kept(known.keep_daily)),
-        keep_weekly: args.keep_weekly.unwrap_or(kept(known.keep_weekly)),
-        keep_monthly: args.keep_monthly.unwrap_or(kept(known.keep_monthly)),
+        keep_last: args.keep_last.unwrap_or_else(|| kept("last", known.keep_last)),
+        keep_daily: args.keep_daily.unwrap_or_else(|| kept("daily", known.keep_daily)),
+        keep_weekly: args.keep_weekly.unwrap_or_else(|| kept("weekly", known.keep_weekly)),
+        keep_monthly: args.keep_monthly.unwrap_or_else(|| kept("monthly", known.keep_monthly)),
         stack: known.stack,
         store: Some(store),
     };
@@ -132,6 +133,15 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     Ok(())
 }
 
+async fn forget(context: &CommandContext, args: &BackupArgs) -> Result<(), Failure> {
+    let has_count = [args.keep_last, args.keep_daily, args.keep_weekly, args.keep_monthly].iter().any(Option::is_some);
+    if has_count || args.store.password_secret.is_some() || args.store.credentials_secret.is_some() {
+        print_stderr("warning: --forget deletes all stored options, so the others that you have named are ignored");
+    }
+    set(&context.client, &args.name, None, false).await?;
+    report(context, &args.name, "has no settings for backups")
+}
+
 /// A pipe has the exit code of its last program, such as gzip, whatever has happened to the dump.
 pub fn warn_about_pipe(name: &str, command: &[String]) {
     let has_pipe = command.iter().any(|word| word.replace("||", "").contains('|'));
@@ -146,7 +156,17 @@ pub fn warn_about_pipe(name: &str, command: &[String]) {
 /// Says so if the options of a backup by hand have not become the stored ones, as next to a schedule or with an older manager.
 async fn warn_about_unstored(client: &Client, name: &str, used: &BackupSettings) -> Result<(), Failure> {
     let stored = stored_settings(client, name).await?;
-    if stored != *used && !stored.schedule.is_empty() {
+    if let (Some(regular), Some(own)) = (&stored.store, &used.store)
+        && place_of(&regular.repository) != place_of(&own.repository)
+    {
+        print_stderr(&format!("warning: a restore finds this backup only with --store {}", own.repository));
+    }
+    if stored != *used && !stored.stack.is_empty() && stored.schedule.is_empty() {
+        print_stderr(&format!(
+            "warning: these options were only for this backup; the file of the stack {} has the stored ones",
+            stored.stack
+        ));
+    } else if stored != *used && !stored.schedule.is_empty() {
         print_stderr(&format!(
             "warning: these options were only for this backup; add --schedule '{}' to store them for the schedule",
             stored.schedule

@@ -103,9 +103,17 @@ async fn stored_load_command(
     // The node prefers the saved life, and leaves out what a failed backup has left after the last one.
     let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));
-    let is_dump =
-        wanted.max_by_key(|it| (it.life == row.life, is_last_good(it))).is_some_and(|it| it.method == DUMP_METHOD);
-    Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
+    let chosen = wanted.max_by_key(|it| (it.life == row.life, is_last_good(it)));
+    let Some(dump) = chosen.filter(|it| it.method == DUMP_METHOD) else { return Ok(Vec::new()) };
+    if dump.has_other_command && snapshot.is_empty() {
+        let regular = backups.iter().rfind(|it| it.life == dump.life && !it.has_other_command && !it.is_small);
+        let before = regular.map(|it| format!("`--backup {:.8}` restores the last regular one; ", it.id));
+        return Err(Failure::failed(format!(
+            "the newest dump of {name} was made with another command than the stored one"
+        ))
+        .with_hint(format!("{}`--backup {:.8}` loads that dump", before.unwrap_or_default(), dump.id)));
+    }
+    Ok(known.load_command.clone())
 }
 
 /// Refuses to give up a lost volume without the user's word, or if its tasks would still not start.

@@ -18,6 +18,7 @@ const NODE_TAG: &str = "node=";
 const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
 const EXTRA_TAG: &str = "extra";
+const OTHER_COMMAND_TAG: &str = "other-command";
 
 #[derive(Debug, Deserialize)]
 pub(in crate::transfers) struct Snapshot {
@@ -52,17 +53,20 @@ pub(in crate::transfers) struct Origin<'a> {
     pub started_at_ms: u64,
     pub is_confirmed: bool,
     pub is_extra: bool,
+    pub has_other_command: bool,
 }
 
 impl Origin<'_> {
     pub fn tags(&self) -> String {
-        let Self { cluster, method, life, transfer, node, started_at_ms, is_confirmed, is_extra } = self;
+        let Self { cluster, method, life, transfer, node, started_at_ms, is_confirmed, is_extra, has_other_command } =
+            self;
         let mut tags = vec![format!(
             "{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer},{NODE_TAG}{node}"
         )];
         tags.extend((*started_at_ms > 0).then(|| format!("{TIME_TAG}{started_at_ms}")));
         tags.extend(is_confirmed.then(|| CONFIRMED_TAG.into()));
         tags.extend(is_extra.then(|| EXTRA_TAG.into()));
+        tags.extend(has_other_command.then(|| OTHER_COMMAND_TAG.into()));
         tags.join(",")
     }
 }
@@ -140,6 +144,7 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         cluster_id: stored.cluster.clone(),
         life: stored.life.to_string(),
         size_bytes: stored.size_bytes,
+        has_other_command: snapshot.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG),
         is_small: catalogue.larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()

@@ -122,7 +122,7 @@ fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
 
 fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
     let known = backups_in_store(state, backup);
-    let last = known.and_then(|known| known.last.as_ref());
+    let last = known.and_then(VolumeBackups::last_in_any_store);
     let last_at_ms = last.map_or(0, |last| last.at_ms);
     v1::RestoreOrder {
         environment,
@@ -199,6 +199,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             let known = state.backups_in(&row.volumes[0], &settings.store);
             let may_create = may_create(&state, row, &settings.store);
             let is_store_read = is_being_read(&state, &settings.store.repository);
+            let has_other_command = known.is_some_and(|known| known.settings.keeps_other_dump(&settings.method));
             let settings = v1::BackupSettings::from(*settings.clone());
             order.command.clone_from(&settings.dump_command);
             Work::Backup(v1::BackupOrder {
@@ -209,6 +210,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 is_store_read,
                 started_at_ms: row.started_at_ms,
                 is_extra: row.is_extra,
+                has_other_command,
                 failed_transfers: failed_transfers(known),
                 known_until_ms: known.and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms),
             })
