@@ -211,6 +211,13 @@ impl VolumeBackups {
         self.timetable()?.last_between(self.scheduled_until_ms, now_ms)
     }
 
+    /// Whether the schedule has been followed up to one of its own times, and nothing was saved since.
+    pub fn lacks_scheduled_backup(&self) -> bool {
+        let saved_ms = self.last.as_ref().map_or(0, |last| last.at_ms).max(self.scheduled_since_ms);
+        let due_ms = self.scheduled_until_ms;
+        saved_ms < due_ms && self.timetable().and_then(|times| times.next_after(due_ms - 1)) == Some(due_ms)
+    }
+
     /// Returns the scheduled time since which a backup is missing, once [`LATE_AFTER_MS`] have passed.
     pub fn late_since_ms(&self, now_ms: u64) -> Option<u64> {
         let saved_ms = self.last.as_ref().map_or(0, |last| last.at_ms).max(self.scheduled_since_ms);

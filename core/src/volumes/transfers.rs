@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::node_data::unmounted_image_volumes;
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{BackupMethod, place_of};
+use crate::model::backup::{BackupMethod, VolumeBackups, place_of};
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
     with_warning,
@@ -24,6 +24,8 @@ use crate::state::{Service, State};
 pub const NODE_WAIT_MS: u64 = 600_000;
 /// Time for which a transfer waits for a service that runs once, and after which such a task counts as a server.
 pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
+/// Time for which a node, and the task of a dump, must be back before the backup that they have missed is repeated.
+pub const RETURN_WAIT_MS: u64 = 60_000;
 /// The exit code of a container after SIGKILL.
 const KILLED_CODE: i32 = 137;
 
@@ -483,9 +485,23 @@ pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<Tran
     }
     // The backup of a volume that is in a transfer stays due.
     for row in state.all_backups().filter(|row| state.transfer_of(&row.volume).is_none()) {
-        if let Some(due_at_ms) = row.due_at_ms(now_ms) {
+        if let Some(due_at_ms) = row.due_at_ms(now_ms).or_else(|| second_attempt(state, row, now_ms)) {
             return Some(TransferChange::StartScheduled { id: new_id, volume: row.volume.clone(), due_at_ms });
         }
     }
     None
+}
+
+/// Returns the time under which a scheduled backup is repeated, if it has failed and its node or its task has come back since.
+fn second_attempt(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<u64> {
+    let failed_at_ms = row.failure.as_ref()?.at_ms;
+    let node = state.node(state.only_copy(&row.volume).ok()?.node).filter(|node| node.state == NodeState::Ready)?;
+    let mut back_since_ms = node.state_since_ms;
+    if matches!(row.settings.method, BackupMethod::Dump { .. }) {
+        let ready = state.tasks_mounting(std::slice::from_ref(&row.volume)).filter(|task| task.is_ready());
+        back_since_ms = back_since_ms.max(ready.filter_map(|task| task.running_since_ms).max()?);
+    }
+    let has_returned = back_since_ms > failed_at_ms && back_since_ms + RETURN_WAIT_MS <= now_ms;
+    // The next millisecond is no time of the schedule, so there is no third attempt: the dump may be what ends the task.
+    (has_returned && row.lacks_scheduled_backup()).then_some(row.scheduled_until_ms + 1)
 }

@@ -5,7 +5,7 @@ use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{FileKind, NodeId};
 use goat_core::state::command::{Action, FileChange};
-use goat_core::volumes::transfers::plan_timed;
+use goat_core::volumes::transfers::{RETURN_WAIT_MS, plan_timed};
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
 use crate::notices::{announce, set_webhook, waiting};
@@ -126,4 +126,25 @@ fn tasks_wait_while_a_silent_node_may_be_replacing_their_files() {
     advance_to(&mut leader, TransferPhase::Done);
     leader.run_workers();
     assert_eq!(leader.picture(DB), ["1 running w1"]);
+}
+
+#[test]
+fn a_backup_that_a_lost_node_has_missed_is_repeated_once_after_its_return() {
+    let mut leader = with_schedule(BackupMethod::Dump { command: vec!["dump".into()], service: String::new() });
+    lose(&mut leader, SOURCE);
+    follow_schedule(&mut leader, 1);
+    for is_repeated in [true, false] {
+        leader.advance_clock(1);
+        leader.register(Registration::current(SOURCE.bits()));
+        leader.run_workers();
+        assert_eq!(plan_timed(&leader.state, leader.now_ms, TRANSFER), None);
+        leader.advance_clock(RETURN_WAIT_MS);
+        let start = plan_timed(&leader.state, leader.now_ms, TRANSFER);
+        assert_eq!(start.is_some(), is_repeated);
+        if let Some(start) = start {
+            leader.done(Action::ChangeTransfers(start));
+            assert_eq!(phase(&leader), TransferPhase::Preparing);
+            lose(&mut leader, SOURCE);
+        }
+    }
 }
