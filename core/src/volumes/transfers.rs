@@ -132,6 +132,16 @@ fn companion_on(state: &State, volumes: &[String], is_meant: impl Fn(&Volume) ->
             return Some((spec.name.clone(), name));
         }
     }
+    // So does a service with such tasks that has none now.
+    let companions = state.namespace_companions(volumes, true).into_iter().filter_map(|id| state.service(id));
+    for Service { id, spec, .. } in
+        companions.filter(|it| !it.removed && !state.tasks_of_service(it.id).any(Task::is_wanted))
+    {
+        let mut names = volume::binding_mounts(spec).map(|mount| volume::name_in_slot(mount, spec, *id, 1));
+        if let Some(name) = names.find(stays_behind) {
+            return Some((spec.name.clone(), name));
+        }
+    }
     None
 }
 
@@ -415,8 +425,9 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
 fn check_switch(state: &State, row: &Transfer, target: &Node) -> Result<(), String> {
     let mut homes =
         row.volumes.iter().flat_map(|name| state.volumes().nodes_with(name)).filter_map(|id| state.node(id));
-    let strands_tasks =
-        target.availability == Availability::Drain && !row.successors.is_empty() && !state.is_in_place(row);
+    let strands_tasks = target.availability == Availability::Drain
+        && !state.is_in_place(row)
+        && !slots_moving(state, &row.volumes).is_empty();
     match homes.find(|home| strands_tasks && is_usable(home)) {
         Some(home) => Err(format!("node {} was drained meanwhile, so the data stays on {}", target.name, home.name)),
         None => Ok(()),
