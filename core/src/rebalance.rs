@@ -61,6 +61,14 @@ fn is_spread(state: &State, service: &Service) -> bool {
         && !service.removed
         && spec.placement.strategy == Strategy::Spread
         && !state.is_update_active(service.id)
+        && !has_image_data(state, service)
+}
+
+/// Whether a move would discard a volume that only the image declares. All tasks have that image, so one node can tell.
+fn has_image_data(state: &State, service: &Service) -> bool {
+    let running = state.tasks_of_service(service.id).find(|task| task.state == TaskState::Running);
+    let Some(node) = running.and_then(|task| state.node(task.node?)) else { return false };
+    volume::lost_image_volumes(&service.spec, &node.inventory.images).any(|path| !volume::is_scratch_path(path))
 }
 
 /// Adds moves until there are `limit`.

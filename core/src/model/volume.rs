@@ -207,8 +207,11 @@ pub fn is_scratch_path(target: &str) -> bool {
 
 /// Whether each task of a service loses its data in a volume that the image declares at a path.
 pub fn loses_image_volume(spec: &ServiceSpec, path: &str) -> bool {
-    // A mount below the path is where the user keeps the data. One above it is covered by the new volume.
-    let is_mounted = spec.mounts.iter().any(|mount| Path::new(&mount.target).starts_with(path));
+    // A writable mount below the path is where the user keeps the data. One above it is covered by the new volume.
+    let is_mounted = spec.mounts.iter().any(|mount| {
+        let target = Path::new(&mount.target);
+        target == Path::new(path) || (target.starts_with(path) && holds_data(mount))
+    });
     spec.job.is_none() && !spec.placement.allow_empty_volumes && !is_mounted
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::image::listed_reference;
 use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
 use crate::model::{Desired, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
@@ -146,15 +145,7 @@ pub fn unmounted_image_volume<'a>(state: &'a State, task: &Task) -> Option<&'a s
 pub(super) fn unmounted_image_volumes<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = &'a str> + use<'a> {
     let spec = state.spec_of(task);
     let node = task.node.and_then(|id| state.node(id));
-    spec.zip(node).into_iter().flat_map(|(spec, node)| {
-        let reference = listed_reference(&spec.image_reference());
-        let image = node.inventory.images.iter().find(|image| image.reference == reference);
-        image
-            .into_iter()
-            .flat_map(|image| &image.volumes)
-            .map(String::as_str)
-            .filter(move |path| volume::loses_image_volume(spec, path))
-    })
+    spec.zip(node).into_iter().flat_map(|(spec, node)| volume::lost_image_volumes(spec, &node.inventory.images))
 }
 
 /// Returns the targets of the archives that a task replaces in its slot, unless it does so in a rollback.

@@ -49,7 +49,9 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
                     present.any(|spec| spec.mounts.iter().any(|old| source_of(old, spec) == source_of(mount, after)));
                 !mount.source.starts_with('/') && comparison.known.has(mount, after) && !was_mounted
             };
-            let mut mounts = after.mounts.iter().filter(|mount| Path::new(&mount.target).starts_with(path));
+            let is_new = |mount: &&Mount| before.mounts.iter().all(|old| old.target != mount.target);
+            let mut mounts =
+                after.mounts.iter().filter(|mount| Path::new(&mount.target).starts_with(path)).filter(is_new);
             if let Some(mount) = mounts.find(|mount| is_lasting(mount, after) && !is_filled(mount)) {
                 refuse(name, mount, after, findings);
             } else if loses_image_volume(after, path) {
