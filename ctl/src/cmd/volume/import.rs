@@ -31,7 +31,7 @@ enum Source {
     Archive(Box<dyn Read + Send>),
 }
 
-pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<(), Failure> {
+pub async fn import(context: &CommandContext, mut args: VolumeImportArgs) -> Result<(), Failure> {
     let client = &context.client;
     let source = Source::open(&args.source, args.owner, args.force)?;
     let request = ImportVolumeRequest {
@@ -49,15 +49,18 @@ pub async fn import(context: &CommandContext, args: VolumeImportArgs) -> Result<
         UploadVolumeRequest { node: started.node.clone(), transfer_id: started.id.clone(), ..Default::default() };
     let uploaded = client.upload(first, ReceiverStream::new(parts), NodeOperationsClient::upload_volume).await;
     let read = reader.await.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
+    let may_have_arrived = read.is_ok();
     // The reader's pipe breaks when the node gives up, which has a better reason.
     let read = read.or_else(|error| if error.kind() == io::ErrorKind::BrokenPipe { Ok(()) } else { Err(error) });
-    let may_have_arrived = read.is_ok();
     let Err(failure) = read.map_err(|error| Failure::failed(error.to_string())).and(uploaded) else {
         return finish(context, started, &args).await;
     };
     // A cancellation is refused if the node has ended the import, or replaces the files. Only its row has the result then.
     let cancel = CancelTransferRequest { request_id: new_request_id(), id: started.id.clone() };
-    if client.unary(cancel, TransfersClient::cancel_transfer).await.is_err() && may_have_arrived {
+    if client.unary(cancel, TransfersClient::cancel_transfer).await.is_err()
+        && (may_have_arrived || failure.message.contains("has ended"))
+    {
+        args.wait.wait.detach = false;
         return transfer::finish(context, started, &args.wait).await;
     }
     Err(failure.with_hint("the import has not replaced any file"))
