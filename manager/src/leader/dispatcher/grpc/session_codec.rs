@@ -29,7 +29,7 @@ const MAX_MESSAGE_BYTES: usize = goat_proto::rules::Dispatcher::Session.max_requ
 /// Elements of one list in a message. [`crate::leader::dispatcher::limits`] has the exact limits, which are lower, and names the fields.
 const MAX_ELEMENTS: usize = 1 << 16;
 /// Larger than all field numbers in these messages. Decoding skips unknown fields.
-const MAX_FIELDS: usize = 32;
+const MAX_FIELDS: usize = 64;
 
 /// Messages that contain lists, by their field number in the message around them.
 struct Inner(&'static [(u32, Inner)]);
@@ -47,8 +47,14 @@ const WORKER_MESSAGE: Inner = Inner(&[
 
 /// Number of fields in a message and in the messages that it contains, by field number. Different messages share the
 /// counts: only one of them has long lists.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct FieldCounts([usize; MAX_FIELDS]);
+
+impl Default for FieldCounts {
+    fn default() -> Self {
+        Self([0; MAX_FIELDS])
+    }
+}
 
 impl FieldCounts {
     /// Counts the fields of an encoded message. Stops at an invalid one, as the decoder does.
