@@ -127,6 +127,50 @@ def test_a_rename_that_works_stays_if_another_service_fails(project: Project) ->
     assert writers_in_turn(project, "app") == ["web", "app"]
 
 
+def failing(*volumes: object) -> dict[str, object]:
+    return service(*volumes, script="exit 1", healthcheck={"test": ["CMD", "false"]})
+
+
+def service_keys(project: Project) -> set[str]:
+    return {row["name"].removeprefix(f"{project.name}-") for row in project.cluster.read("service", "ls")}
+
+
+def test_a_rename_that_is_rolled_back_has_its_earlier_files(project: Project) -> None:
+    project.put("src/code", "good")
+    project.write({"web": service("./src:/src", "data:/data")}, volumes={"data": {}})
+    project.apply()
+    project.put("src/code", "broken")
+    project.write({"app": failing("./src:/src", "data:/data")}, volumes={"data": {}})
+    expect(project.refusal("--prune"), "the rename was rolled back")
+    assert project.inside("web", "cat /src/code") == "good"
+
+
+def test_a_rename_stays_if_the_step_of_another_service_fails(project: Project) -> None:
+    project.write({"web": service()})
+    project.apply()
+    other = failing() | {"pre_start": [{"command": ["false"]}], "image": "absent:1", "pull_policy": "never"}
+    project.write({"app": service(), "other": other})
+    assert "rolling back" not in project.refusal("--prune")
+    assert service_keys(project) & {"web", "app"} == {"app"}
+
+
+def test_a_pruned_service_does_not_return_for_another_program(project: Project) -> None:
+    project.write({"web": service()})
+    project.apply()
+    project.write({"other": failing()})
+    assert "the rename" not in project.refusal("--prune")
+    assert service_keys(project) == {"other"}
+
+
+def test_only_the_failed_one_of_two_renames_is_rolled_back(project: Project) -> None:
+    volumes: dict[str, object] = {"data": {}, "pages": {}}
+    project.write({"db": service("data:/data"), "web": service("pages:/pages")}, volumes=volumes)
+    project.apply()
+    project.write({"pg": service("data:/data"), "app": failing("pages:/pages"), "proxy": service(depends_on=["app"])}, volumes=volumes)
+    expect(project.refusal("--prune"), f"rolled back to {project.name}-web", f"{project.name}-proxy depends on {project.name}-app")
+    assert service_keys(project) == {"pg", "web", "proxy"}
+
+
 @pytest.mark.parametrize("words", [["scale", "1"], ["update", "--replicas", "1"]], ids=["scale", "update"])
 def test_an_earlier_name_becomes_a_second_writer_with_a_warning(cluster: Cluster, project: Project, words: list[str]) -> None:
     project.write({"db": service("data:/data")}, volumes={"data": {}})
@@ -148,6 +192,8 @@ def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -
     project.apply("--force")
     assert writers_in_turn(project, "next") == ["db", "next"]
     rollback = ["service", "rollback", f"{project.name}-db"]
+    expect(project.cluster.refusal(*rollback), f"would both write the volume {project.name}_data")
+    project.cluster.goatctl("service", "scale", f"{project.name}-db", 0)
     expect(project.cluster.refusal(*rollback), f"would both write the volume {project.name}_data")
 
 
