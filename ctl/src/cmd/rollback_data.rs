@@ -57,9 +57,9 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
 
     // Another service may have taken over data of the target. A rollback keeps the present number of replicas.
     let present = second_writers::present_specs(client).await?;
-    let now = present.iter().find(|spec| spec.name == *name).unwrap_or(&current.spec);
+    let now = second_writers::as_started(present.iter().find(|spec| spec.name == *name).unwrap_or(&current.spec));
     let restored = ServiceSpec { mode: now.mode, ..target.spec.clone() };
-    for rivals in second_writers::find(client, Some(now), &restored, &present).await? {
+    for rivals in second_writers::find(client, Some(&now), &restored, &present).await? {
         if current.is_completed() && !rivals.may_be_apart() {
             risks.push(rivals.to_string());
         } else {

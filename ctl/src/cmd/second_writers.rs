@@ -3,7 +3,7 @@
 use std::fmt;
 
 use goat_core::model::volume::exclusive_mounts;
-use goat_core::model::{Mount, ServiceSpec};
+use goat_core::model::{Mode, Mount, ServiceSpec};
 
 use super::changed_mounts::{describe, has_tasks, is_writing, source_of, writer_of};
 use crate::client::Client;
@@ -59,6 +59,12 @@ pub async fn find<'a>(
         }
     }
     Ok(found)
+}
+
+/// Returns a spec as it is once it has tasks. A command that refuses must look ahead, since `service scale` only warns.
+pub fn as_started(spec: &ServiceSpec) -> ServiceSpec {
+    let mode = if has_tasks(spec) { spec.mode } else { Mode::Replicated { replicas: 1 } };
+    ServiceSpec { mode, ..spec.clone() }
 }
 
 /// Returns the specs of the services that are not being removed.

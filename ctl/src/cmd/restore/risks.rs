@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use goat_core::model::volume::{exclusive_mounts, is_anonymous, local_mounts, may_be_named};
+use goat_core::model::volume::{is_anonymous, local_mounts, may_be_named};
 use goat_core::model::{Mode, RestartCondition, ServiceSpec};
 use goat_core::service_restore::{CurrentService, RestoreOutcome, RestorePlan};
 use goat_core::state::{State, can_keep_tasks};
 
-use crate::cmd::changed_mounts::{self, KnownData, describe, source_of, writer_of};
+use crate::cmd::changed_mounts::{self, KnownData};
+use crate::cmd::second_writers::{Rivals, as_started};
 
 /// The present state of the cluster.
 #[derive(Debug, Default)]
@@ -68,15 +69,11 @@ fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
         cluster.later_services.iter().filter(|name| !is_removed(name)).filter_map(|name| running(name)).collect();
     let mut found = Vec::new();
     for saved in plan.services.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()) {
-        let sources = exclusive_mounts(saved).map(|mount| source_of(mount, saved));
-        for source in sources.filter(|source| running(&saved.name).is_none_or(|now| writer_of(now, source).is_none())) {
-            found.extend(extra.iter().filter(|other| writer_of(other, &source).is_some()).map(|other| {
-                let (name, other) = (&saved.name, &other.name);
-                format!(
-                    "{name} and {other} would both write {}; `goatctl service rm {other}` avoids that",
-                    describe(&source)
-                )
-            }));
+        let started = as_started(saved);
+        for other in &extra {
+            if let Some(rivals) = Rivals::between(running(&saved.name), &started, other) {
+                found.push(format!("{rivals}; `goatctl service rm {}` avoids that", other.name));
+            }
         }
     }
     found
