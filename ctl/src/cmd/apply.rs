@@ -92,7 +92,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !is_quiet && !context.out.is_json() {
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
     }
-    let renames = rename_rollback::find(context, &planned, &current, &args).await?;
+    let renames = rename_rollback::Renames::find(context, &planned, &current, &args).await?;
     if args.dry_run {
         return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
     }
@@ -102,7 +102,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         let is_done = match rollout::roll_out(context, &remaining, &args, &mut progress).await {
             Ok(is_done) => is_done,
             Err(failure) => {
-                return Err(rename_rollback::after_failure(context, failure, renames, &current, &progress, &args).await);
+                return Err(renames.after_failure(context, failure, &progress, &additions.backups, &args).await);
             }
         };
         if is_done {

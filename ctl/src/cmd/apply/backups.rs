@@ -71,6 +71,25 @@ impl BackupChanges {
         }
         Ok(())
     }
+
+    /// Gives the dumps of a service whose rename was rolled back to its old name, or else warns that they will fail.
+    pub async fn return_dumps(&self, client: &Client, heir: &str, old_names: &[&str]) {
+        for (volume, settings) in &self.0 {
+            let Some(settings) = settings.as_ref().filter(|it| it.dump_service == heir) else { continue };
+            let result = if let [old] = old_names {
+                let returned = v1::BackupSettings { dump_service: (*old).to_owned(), ..settings.clone() };
+                backup::set(client, volume, Some(returned), false).await
+            } else {
+                Err(Failure::failed("several services have returned in its place"))
+            };
+            if let Err(failure) = result {
+                print_stderr(&format!(
+                    "warning: the dumps of {volume} still name {heir}, and will fail: {}",
+                    failure.message
+                ));
+            }
+        }
+    }
 }
 
 /// Returns the settings of the file with the stored options that it omits, and names those.

@@ -1,14 +1,15 @@
 //! Takes back the renames of a failed rollout. The managers cannot: they see a removal and an unrelated new service.
 //!
-//! All renames of a command go back together, since the old services know each other by their old names.
+//! A rename goes back only if its own heir was seen to fail. A service that may be healthy is never removed.
 
 use std::collections::BTreeSet;
 
 use goat_core::model::text::list;
-use goat_core::model::{FailureAction, ServiceSpec};
+use goat_core::model::{FailureAction, ServiceId, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
-use super::renames::{is_heir, shares_address};
+use super::backups::BackupChanges;
+use super::renames::shares_address;
 use super::rollout::{ATTEMPTS, Progress, roll_out};
 use crate::cli::ApplyArgs;
 use crate::cmd::changed_mounts::is_writing;
@@ -17,46 +18,65 @@ use crate::cmd::second_writers::Rivals;
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
-use crate::exit::{Exit, Failure, print_stderr};
+use crate::exit::{Failure, print_stderr};
 
 /// A running service that a plan removes in favour of new ones.
-pub(super) struct Rename {
-    old: CurrentService,
-    /// The new services whose failure takes the rename back.
-    needed: BTreeSet<String>,
-    /// The new services that must be gone before the old one returns.
+struct Rename<'a> {
+    old: &'a CurrentService,
+    heirs: Vec<&'a PlannedService>,
+    /// The heirs, their steps, and their migrations that write the data. They must be gone before the old service returns.
     in_the_way: BTreeSet<String>,
 }
 
-impl Rename {
-    fn of(old: &CurrentService, planned: &[PlannedService]) -> Option<Self> {
-        let created: Vec<&PlannedService> = planned.iter().filter(|it| it.effect == Effect::Created).collect();
-        let takes_over = |new: &PlannedService| new.new_spec().is_some_and(|spec| takes_from(None, spec, &old.spec));
-        // Data and addresses say more than the image, which may be mistyped, or common to many services.
-        let likeness = |new: &PlannedService| (takes_over(new), is_heir(new, &old.spec));
-        let mut heirs = created.clone();
-        heirs.retain(|new| !is_preparation(&new.name, planned));
-        let best = heirs.iter().copied().map(likeness).max().filter(|best| *best != (false, false))?;
-        heirs.retain(|new| likeness(new) == best);
-
-        let mut rename = Self { old: old.clone(), needed: BTreeSet::new(), in_the_way: BTreeSet::new() };
-        for new in created {
-            let may_fail = new.new_spec().is_some_and(|spec| spec.update.failure_action == FailureAction::Continue);
-            if heirs.contains(&new) && !may_fail {
-                rename.needed.insert(new.name.clone());
-            }
-            if takes_over(new) || heirs.iter().any(|heir| heir.name == new.name || heir.after.contains(&new.name)) {
-                rename.in_the_way.insert(new.name.clone());
+impl<'a> Rename<'a> {
+    fn of(old: &'a CurrentService, removed: &[&CurrentService], planned: &'a [PlannedService]) -> Option<Self> {
+        let created = || planned.iter().filter(|new| new.effect == Effect::Created);
+        let candidates = || created().filter(|new| !planned.iter().any(|owner| prepares(new, owner)));
+        let mut heirs: Vec<_> = candidates().filter(|new| takes_over(new, old)).collect();
+        if heirs.is_empty() {
+            // The program alone counts only if neither service has another match.
+            heirs.extend(candidates().filter(|new| runs_the_same(new, old)));
+            let [heir] = heirs.as_slice() else { return None };
+            if removed.iter().any(|other| other.id != old.id && (takes_over(heir, other) || runs_the_same(heir, other)))
+            {
+                return None;
             }
         }
-        Some(rename)
+
+        let mut in_the_way = BTreeSet::new();
+        for heir in &heirs {
+            let own =
+                created().filter(|new| heir.after.contains(&new.name) || (prepares(new, heir) && takes_over(new, old)));
+            in_the_way.extend(own.map(|new| new.name.clone()));
+            in_the_way.insert(heir.name.clone());
+        }
+        Some(Self { old, heirs, in_the_way })
+    }
+
+    /// Whether an heir has failed, and no other one may be running.
+    fn has_failed(&self, failed: &BTreeSet<String>, progress: &Progress) -> bool {
+        let is_lost = |heir: &PlannedService| {
+            let may_fail = heir.new_spec().is_some_and(|spec| spec.update.failure_action == FailureAction::Continue);
+            failed.contains(&heir.name) && !may_fail
+        };
+        self.heirs.iter().copied().any(is_lost)
+            && self.heirs.iter().all(|heir| is_lost(heir) || !progress.applied.contains(&heir.name))
     }
 }
 
-/// Whether another service waits for this one to complete, as for a step or a migration.
-fn is_preparation(name: &String, planned: &[PlannedService]) -> bool {
-    let completion = (name, DependencyCondition::Completed);
-    planned.iter().any(|owner| owner.after.contains(name) || owner.conditions().any(|own| own == completion))
+/// Whether `owner` waits for a service to complete, as for a step or a migration.
+fn prepares(service: &PlannedService, owner: &PlannedService) -> bool {
+    let completion = (&service.name, DependencyCondition::Completed);
+    owner.after.contains(&service.name) || owner.conditions().any(|own| own == completion)
+}
+
+fn runs_the_same(new: &PlannedService, old: &CurrentService) -> bool {
+    let old = &old.spec;
+    new.new_spec().is_some_and(|new| new.image == old.image && new.command == old.command && new.args == old.args)
+}
+
+fn takes_over(new: &PlannedService, old: &CurrentService) -> bool {
+    new.new_spec().is_some_and(|spec| takes_from(None, spec, &old.spec))
 }
 
 /// Whether a service has data, a port or a route of `old` that it did not have `before`.
@@ -65,71 +85,122 @@ fn takes_from(before: Option<&ServiceSpec>, spec: &ServiceSpec, old: &ServiceSpe
     Rivals::between(before, spec, old).is_some() || (shares_address(spec, old) && !had_address)
 }
 
-/// Returns the renames of a plan, and warns if the command will not stay to see them fail.
-pub(super) async fn find(
-    context: &CommandContext,
-    planned: &[PlannedService],
-    current: &[CurrentService],
-    args: &ApplyArgs,
-) -> Result<Vec<Rename>, Failure> {
-    let mut renames = Vec::new();
-    for old in current {
-        let is_removed = planned.iter().any(|it| it.name == old.spec.name && it.effect == Effect::Removed);
-        // Created again, such a job, or a service that has ended, would repeat its work.
-        let runs_once = old.spec.job.as_ref().is_some_and(|job| job.schedule.is_none());
-        if is_removed
-            && !runs_once
-            && let Some(rename) = Rename::of(old, planned)
-            && is_writing(&context.client, &old.spec).await?
-        {
-            renames.push(rename);
-        }
+/// Returns the services that were seen to fail, and those that cannot start because of them.
+fn failed_or_blocked(planned: &[PlannedService], progress: &Progress) -> BTreeSet<String> {
+    let is_next = |service: &PlannedService, names: &BTreeSet<String>| {
+        let is_blocked = if progress.applied.contains(&service.name) {
+            !progress.reached.contains(&service.name) && service.after.iter().any(|name| names.contains(name))
+        } else {
+            service.change.is_some() && service.dependencies().any(|name| names.contains(name))
+        };
+        is_blocked && !names.contains(&service.name)
+    };
+    let mut names = progress.failed.clone();
+    while let Some(next) = planned.iter().find(|service| is_next(service, &names)) {
+        names.insert(next.name.clone());
     }
-    if args.wait.wait.detach && !renames.is_empty() {
-        let names = old_names(&renames);
-        print_stderr(&format!(
-            "warning: with --detach, the removal of {names} is not rolled back if a new service fails"
-        ));
-    }
-    Ok(renames)
+    names
 }
 
-fn old_names(renames: &[Rename]) -> String {
+/// The renames of a plan, and the services from which it was made.
+pub(super) struct Renames<'a> {
+    found: Vec<Rename<'a>>,
+    planned: &'a [PlannedService],
+    before: &'a [CurrentService],
+}
+
+impl<'a> Renames<'a> {
+    /// Warns if the command will not stay to see them fail.
+    pub(super) async fn find(
+        context: &CommandContext,
+        planned: &'a [PlannedService],
+        before: &'a [CurrentService],
+        args: &ApplyArgs,
+    ) -> Result<Self, Failure> {
+        let mut removed: Vec<&CurrentService> = before.iter().collect();
+        removed.retain(|old| planned.iter().any(|it| it.name == old.spec.name && it.effect == Effect::Removed));
+        let mut found = Vec::new();
+        for &old in &removed {
+            // Created again, such a job, or a service that has ended, would repeat its work.
+            let runs_once = old.spec.job.as_ref().is_some_and(|job| job.schedule.is_none());
+            if !runs_once
+                && let Some(rename) = Rename::of(old, &removed, planned)
+                && is_writing(&context.client, &old.spec).await?
+            {
+                found.push(rename);
+            }
+        }
+        if args.wait.wait.detach && !found.is_empty() {
+            let names = old_names(&found);
+            print_stderr(&format!(
+                "warning: with --detach, the removal of {names} is not rolled back if a new service fails"
+            ));
+            found.clear();
+        }
+        Ok(Self { found, planned, before })
+    }
+
+    /// Brings back the old services whose heirs have failed. Returns the failure, with what became of the renames.
+    pub(super) async fn after_failure(
+        self,
+        context: &CommandContext,
+        mut failure: Failure,
+        progress: &Progress,
+        backups: &BackupChanges,
+        args: &ApplyArgs,
+    ) -> Failure {
+        let failed = failed_or_blocked(self.planned, progress);
+        let begun = self.found.into_iter().filter(|rename| progress.applied.contains(&rename.old.spec.name));
+        let (undone, mut open): (Vec<_>, Vec<_>) =
+            begun.partition(|rename| !progress.is_interrupted && rename.has_failed(&failed, progress));
+        open.retain(|rename| rename.heirs.iter().any(|heir| !progress.reached.contains(&heir.name)));
+        if !open.is_empty() {
+            let names = old_names(&open);
+            failure = failure
+                .with_detail(&format!("\nthe rename of {names} was not rolled back; the earlier file does that"));
+        }
+        if undone.is_empty() {
+            return failure;
+        }
+
+        let names = old_names(&undone);
+        print_stderr(&format!("the rename has failed; rolling back to {names}"));
+        if let Err(second) = roll_back(context, &undone, self.before, args).await {
+            return failure
+                .with_detail(&format!("\nthe rollback to {names} has failed, too: {}", second.message))
+                .with_hint("apply a corrected file, or the earlier one, with --prune");
+        }
+        for service in self.planned {
+            let own = undone.iter().filter(|rename| rename.heirs.contains(&service));
+            let returned: Vec<&str> = own.map(|rename| rename.old.spec.name.as_str()).collect();
+            if !returned.is_empty() {
+                backups.return_dumps(&context.client, &service.name, &returned).await;
+            }
+        }
+        warn_about_dependents(&undone, self.planned, progress);
+        failure
+            .with_detail(&format!("\nthe rename was rolled back to {names}"))
+            .with_hint("changes of other services stay; correct the file, and repeat the command")
+    }
+}
+
+fn old_names(renames: &[Rename<'_>]) -> String {
     list(renames.iter().map(|rename| &rename.old.spec.name))
 }
 
-/// Brings the old services back unless the new ones were seen to work. Returns the failure, with what became of the renames.
-pub(super) async fn after_failure(
-    context: &CommandContext,
-    failure: Failure,
-    mut renames: Vec<Rename>,
-    before: &[CurrentService],
-    progress: &Progress,
-    args: &ApplyArgs,
-) -> Failure {
-    renames.retain(|rename| progress.applied.contains(&rename.old.spec.name));
-    if args.wait.wait.detach || renames.iter().all(|rename| rename.needed.is_subset(&progress.reached)) {
-        return failure;
-    }
-    let names = old_names(&renames);
-    // After a timeout or Ctrl-C the new service may still start, as an update would go on.
-    if !matches!(failure.exit, Exit::TasksFail | Exit::CannotBePlaced) {
-        return failure.with_detail(&format!("\nthe rename was not rolled back; the earlier file brings back {names}"));
-    }
-    print_stderr(&format!("the rename has failed; rolling back to {names}"));
-    match roll_back(context, &renames, before, args).await {
-        Ok(()) => failure
-            .with_detail(&format!("\nthe rename was rolled back to {names}"))
-            .with_hint("changes of other services stay; correct the file, and repeat the command"),
-        Err(second) => failure
-            .with_detail(&format!("\nthe rollback to {names} has failed, too: {}", second.message))
-            .with_hint("apply a corrected file, or the earlier one, with --prune"),
+fn warn_about_dependents(undone: &[Rename<'_>], planned: &[PlannedService], progress: &Progress) {
+    let gone: BTreeSet<String> = undone.iter().flat_map(|rename| rename.in_the_way.iter().cloned()).collect();
+    let changed = planned.iter().filter(|it| it.new_spec().is_some() && progress.applied.contains(&it.name));
+    for service in changed.filter(|it| !gone.contains(&it.name)) {
+        for name in service.dependencies().filter(|name| gone.contains(*name)) {
+            print_stderr(&format!("warning: {} depends on {name}, which the rollback has removed", service.name));
+        }
     }
 }
 
 async fn roll_back(
     context: &CommandContext,
-    renames: &[Rename],
+    renames: &[Rename<'_>],
     before: &[CurrentService],
     args: &ApplyArgs,
 ) -> Result<(), Failure> {
@@ -142,7 +213,7 @@ async fn roll_back(
         // Nothing is removed unless the old services can return.
         let mut creations = Vec::new();
         for rename in renames {
-            creations.push(plan_return(&rename.old, before, &staying)?);
+            creations.push(plan_return(rename.old, before, &staying)?);
         }
         // They return only when the tasks of the new ones have ended.
         let removals: Vec<_> = going.iter().map(PlannedService::removal).collect();
@@ -169,5 +240,6 @@ fn plan_return(
     // Its steps were removed with it. They have done their work, and might fail on data that newer ones have changed.
     let mut spec = old.spec.clone();
     spec.placement.after.retain(|step| current_spec(staying, step).is_some());
-    Ok(PlannedService::creation(old.id, spec))
+    // Under its old id, a node would see a restart, and keep the files that were sent for the heir.
+    Ok(PlannedService::creation(ServiceId::from_bits(rand::random()), spec))
 }

@@ -13,7 +13,7 @@ use crate::cmd::service::{converged_text, wait_for_convergence};
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
-use crate::exit::{Failure, fail_with_last, print_stderr};
+use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
 use crate::wait::{
     Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, WaitCondition, WaitOutcome,
     observe, wait,
@@ -25,12 +25,32 @@ pub(super) const ATTEMPTS: usize = 5;
 /// A service, and the state that another one needs it to have.
 type Condition<'a> = (&'a PlannedService, DependencyCondition);
 
-/// The names of the services that a command has changed so far.
+/// What a command has changed and seen so far, by the names of the services.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub applied: BTreeSet<String>,
     /// Those whose change was seen to take effect.
     pub reached: BTreeSet<String>,
+    /// Those whose tasks were seen to fail, or to fit nowhere.
+    pub failed: BTreeSet<String>,
+    /// Whether Ctrl-C has ended a wait.
+    pub is_interrupted: bool,
+}
+
+impl Progress {
+    fn record(&mut self, name: &str, outcome: &Result<WaitOutcome, Failure>) {
+        match outcome {
+            Ok(WaitOutcome::Reached) => {
+                self.reached.insert(name.to_owned());
+            }
+            Ok(WaitOutcome::Detached) => self.is_interrupted = true,
+            Err(failure) if matches!(failure.exit, Exit::TasksFail | Exit::CannotBePlaced) => {
+                self.failed.insert(name.to_owned());
+            }
+            // After a timeout the service may still start.
+            Err(_) => {}
+        }
+    }
 }
 
 /// Makes the changes, and waits until all services are as the file says. Returns `false` if a service has been changed by
@@ -39,7 +59,7 @@ pub(super) async fn roll_out(
     context: &CommandContext,
     planned: &[PlannedService],
     args: &ApplyArgs,
-    Progress { applied, reached }: &mut Progress,
+    progress: &mut Progress,
 ) -> Result<bool, Failure> {
     let flags = &args.wait;
     let mut changes: Vec<_> = planned.iter().filter(|service| service.change.is_some()).cloned().collect();
@@ -58,19 +78,20 @@ pub(super) async fn roll_out(
         // Other changes come first, since they may be what a condition lacks.
         let result = if ready.is_empty() {
             met.extend(&unmet);
-            wait_for_conditions(context, &unmet, flags).await
+            wait_for_conditions(context, &unmet, flags, progress).await
         } else {
             let commands = ready.iter().filter_map(|service| Some((service.name.clone(), service.change.clone()?)));
-            let Some(index) = propose_parts(context, commands.collect(), applied, &args.message).await? else {
+            let Some(index) = propose_parts(context, commands.collect(), &mut progress.applied, &args.message).await?
+            else {
                 return Ok(false);
             };
             if flags.wait.quiet {
                 context.out.names(ready.iter().map(PlannedService::id))?;
             }
             // A failed step would keep its service pending until the timeout.
-            match wait_for_conditions(context, &steps_of(&ready, planned), flags).await {
+            match wait_for_conditions(context, &steps_of(&ready, planned), flags, progress).await {
                 Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
-                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags, reached).await,
+                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags, progress).await,
                 failed => failed,
             }
         };
@@ -86,7 +107,7 @@ pub(super) async fn roll_out(
             WaitOutcome::Reached => changes = waiting,
         }
     }
-    judge_unchanged(context, planned, &mut met, flags).await.map(|()| true)
+    judge_unchanged(context, planned, &mut met, flags, progress).await.map(|()| true)
 }
 
 /// Waits for the services that this command has not changed, and for their conditions.
@@ -95,6 +116,7 @@ async fn judge_unchanged<'a>(
     planned: &'a [PlannedService],
     met: &mut Vec<Condition<'a>>,
     flags: &ConvergeFlags,
+    progress: &mut Progress,
 ) -> Result<(), Failure> {
     if flags.wait.detach {
         return Ok(());
@@ -105,7 +127,7 @@ async fn judge_unchanged<'a>(
     conditions.extend(steps_of(unchanged.iter().copied(), planned));
     conditions.extend(unchanged.into_iter().map(|service| (service, DependencyCondition::Running)));
     let unmet = unmet_conditions(context, conditions, met, flags).await?;
-    match wait_for_conditions(context, &unmet, flags).await? {
+    match wait_for_conditions(context, &unmet, flags, progress).await? {
         WaitOutcome::Reached => Ok(()),
         WaitOutcome::Detached => Err(interrupted()),
     }
@@ -180,6 +202,7 @@ async fn wait_for_conditions(
     context: &CommandContext,
     conditions: &[Condition<'_>],
     flags: &ConvergeFlags,
+    progress: &mut Progress,
 ) -> Result<WaitOutcome, Failure> {
     if flags.wait.detach {
         return Ok(WaitOutcome::Detached);
@@ -187,14 +210,13 @@ async fn wait_for_conditions(
     let with = |wanted| conditions.iter().filter(move |(_, on)| *on == wanted).map(|(service, _)| *service);
     for service in with(DependencyCondition::Completed) {
         let mut condition = CompletionWait::new(&service.id(), &service.name);
-        if wait(&context.client, &mut condition, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
-            == WaitOutcome::Detached
-        {
+        let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, 0, flags.wait.quiet).await;
+        progress.record(&service.name, &outcome);
+        if outcome? == WaitOutcome::Detached {
             return Ok(WaitOutcome::Detached);
         }
     }
-    wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags, &mut BTreeSet::new())
-        .await
+    wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags, progress).await
 }
 
 /// Returns the log index from which failures count, and a condition for each service. `changed_at` is the index of their
@@ -239,7 +261,7 @@ async fn wait_for_all(
     services: &[&PlannedService],
     changed_at: Option<u64>,
     flags: &ConvergeFlags,
-    reached: &mut BTreeSet<String>,
+    progress: &mut Progress,
 ) -> Result<WaitOutcome, Failure> {
     if flags.wait.detach {
         return Ok(WaitOutcome::Detached);
@@ -256,10 +278,9 @@ async fn wait_for_all(
             outcome = wait_for(context, service, (condition, index), flags) => outcome,
             never = observe(&context.client, later.map(|(_, condition)| condition).collect()) => match never {},
         };
+        progress.record(&service.name, &outcome);
         match outcome {
-            Ok(WaitOutcome::Reached) => {
-                reached.insert(service.name.clone());
-            }
+            Ok(WaitOutcome::Reached) => {}
             Ok(WaitOutcome::Detached) => return fail_with_last(failures).map(|()| WaitOutcome::Detached),
             Err(failure) => failures.push(failure),
         }
