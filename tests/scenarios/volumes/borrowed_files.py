@@ -56,3 +56,13 @@ def test_a_server_with_a_route_keeps_its_files_when_it_fails(project: Project) -
     (project.cluster.files("app__copy.src") / "crash").touch()
     wait_until("the server has failed", lambda: not project.cluster.running("app-web"))
     assert project.inside("reader", "cat /src/code") == "2own"
+
+
+@pytest.mark.parametrize("mode", [0o755, 0o775])
+def test_a_new_directory_keeps_the_setgid_bit_of_a_step(project: Project, mode: int) -> None:
+    project.define(web=service("./src:/src", pre_start=[step("[ ! -d /src/new ] || chmod 2775 /src/new")]))
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/new/added", "").parent.chmod(mode)
+    project.apply()
+    assert project.inside("web", "stat -c %a /src/new") == "2775"

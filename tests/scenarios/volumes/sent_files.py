@@ -401,3 +401,54 @@ def test_a_server_gets_the_files_of_its_builder_unless_that_fails(project: Proje
     project.write("site/public/index", "bad")
     project.refusal()
     assert project.inside("web", "cat /www/index") == "second"
+
+
+def write_ignored_data(project: Project, *names: str) -> None:
+    project.write(".gitignore", "data/")
+    run("git", "init", "-q", project.directory.parent)
+    for name in names:
+        project.write(f"data/{name}", "first")
+
+
+@pytest.mark.requires("git")
+@pytest.mark.parametrize("names", [["app.db"], []])
+def test_an_import_gets_no_files_of_an_ignored_directory(project: Project, names: list[str]) -> None:
+    project.define(db=service("./data:/data"))
+    write_ignored_data(project, "app.db", "app.db-wal")
+    project.apply()
+    clean = project.directory / "clean"
+    clean.mkdir()
+    for name in names:
+        (clean / name).write_text("newer")
+    project.cluster.goatctl("volume", "import", "app__copy.data", clean, "--force", "--monitor", "0")
+    assert project.inside("db", "ls /data").split() == names
+
+
+@pytest.mark.requires("git")
+def test_an_ignored_directory_fills_an_inner_mount(project: Project) -> None:
+    project.define(web=service("./data:/data"), db=service("./data/db:/db"))
+    write_ignored_data(project, "db/rows")
+    project.apply()
+    assert project.inside("db", "cat /db/rows") == project.inside("web", "cat /data/db/rows") == "first"
+    expect(project.apply(), "nothing to do")
+
+
+@pytest.mark.requires("git")
+def test_the_files_of_an_ignored_directory_follow_its_owner(project: Project) -> None:
+    project.define(db=service("./data:/data"))
+    write_ignored_data(project, "db/rows", "journal")
+    project.apply()
+    project.inside("db", "echo live >/data/db/rows; rm /data/journal")
+    listing = "cd /data; stat -c %u . db db/rows; cat db/rows; ls"
+    run("chown", "-R", "472:472", project.directory / "data")
+    project.apply()
+    assert project.inside("db", listing).split() == ["472", "472", "472", "live", "db"]
+    project.change("rollback", "db")
+    assert project.inside("db", listing).split() == ["0", "0", "0", "live", "db"]
+
+
+def test_a_reader_does_not_lose_the_inner_volume_of_a_profile_unasked(project: Project) -> None:
+    project.define(web=service("./public:/srv:ro"), uploader=service("./public/uploads:/out", profiles=["up"]))
+    project.write("public/index", "page")
+    project.apply("--profile", "up")
+    expect(project.refusal(), "/srv/uploads of app-web changes from the volume", "--force")

@@ -149,6 +149,14 @@ fn a_slot_that_an_update_has_not_reached_merges_nothing() {
 }
 
 #[test]
+fn a_further_replica_of_an_earlier_revision_merges_nothing() {
+    let other_service = Seed { service: "other".into(), slot: "other.1".into(), ..seed("a=2") };
+    let list = filled("a=1").after(&other_service, &Outcome::default());
+    assert!(list.is_restart(&seed_with("a=1", 2, ARCHIVE_WITH_MODES)));
+    assert!(!list.is_restart(&seed_with("a=3", 2, ARCHIVE_WITH_MODES)));
+}
+
+#[test]
 fn a_list_of_format_13_is_read_and_stays_readable() {
     let hashes = serde_json::json!({ "d/a": Hash::of(b"1").to_string() });
     let list = List::parse(hashes.to_string().as_bytes()).expect("a list");
