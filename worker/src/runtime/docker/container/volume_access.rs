@@ -170,7 +170,12 @@ impl VolumeAccess<'_> {
     }
 
     /// Writes the entries in their order. Each replaces what is at its path, except that a directory keeps its contents.
-    pub(super) async fn write(&self, entries: Vec<Entry>) -> Result<(), Error> {
+    pub(super) async fn write(&self, mut entries: Vec<Entry>) -> Result<(), Error> {
+        // Setuid and setgid are read, but never written: a task can change the record from which a merge is undone.
+        for Entry { header, .. } in &mut entries {
+            let mode = header.mode().map_err(|error| self.failed(error))?;
+            header.set_mode(mode & 0o1777);
+        }
         // Docker sets the owner and the mode of the volume itself only from its parent directory.
         let entries = entries.into_iter().map(|entry| Entry { path: self.inner_path(&entry.path), ..entry });
         let body = bollard::body_full(archive::write(entries).map_err(|error| self.failed(error))?.into());
@@ -235,7 +240,8 @@ pub(super) fn parse(bytes: &[u8], root: &Path, is_whole: bool) -> Tree {
             let path: PathBuf = root.components().chain(entry.path()?.components().skip(1)).collect();
             let from = entry.header();
             let is_plain = matches!(from.entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
-            let header = archive::header(from.entry_type(), (from.uid()?, from.gid()?), from.mode()?);
+            let mut header = archive::header(from.entry_type(), (from.uid()?, from.gid()?), 0);
+            header.set_mode(from.mode()? & 0o7777);
             let mut data = entry.link_name_bytes().unwrap_or_default().into_owned();
             entry.read_to_end(&mut data)?;
             if !is_inside(&path) {

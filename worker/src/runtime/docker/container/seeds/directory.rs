@@ -239,7 +239,7 @@ impl<'a> Directory<'a> {
             };
             let access = Access::of(present);
             // Nor could it set a bit such as setgid.
-            if written.access != Some(access) && present.header.mode().is_ok_and(|mode| mode & 0o7777 != access.mode) {
+            if present.header.mode().is_ok_and(|mode| mode & 0o6000 != 0) {
                 return self.commit().await;
             }
             if written.access != Some(access)

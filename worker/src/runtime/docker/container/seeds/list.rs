@@ -62,7 +62,10 @@ impl Access {
         let header = &entry.header;
         let owner = (header.uid().unwrap_or_default(), header.gid().unwrap_or_default());
         // The mode of a link has no meaning, and differs between systems.
-        Self { owner, mode: if header.entry_type().is_symlink() { 0o777 } else { header.mode().unwrap_or_default() } }
+        Self {
+            owner,
+            mode: if header.entry_type().is_symlink() { 0o777 } else { header.mode().unwrap_or_default() & 0o1777 },
+        }
     }
 
     pub(super) fn entry(self, path: impl Into<PathBuf>, kind: EntryType, data: Vec<u8>) -> Entry {
