@@ -8,7 +8,6 @@
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
 //! | another task that runs once ends, next to a service that merges for itself | the same |
 //! | such a task fails, next to any other service | the same |
-//! | such a task is no job or step, and an hour has passed | its merge is final: it is a server, as it is for transfers |
 //! | a task starts after a merge that was interrupted | that merge is undone first |
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
@@ -22,8 +21,6 @@ mod tests;
 use std::path::PathBuf;
 
 use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
-use goat_core::volumes::transfers::ONE_OFF_WAIT_MS;
-use goat_system::clock;
 use serde::{Deserialize, Serialize};
 
 use super::labels;
@@ -178,12 +175,10 @@ async fn fill_one(
     let others = || users.iter().filter(|user| user.is_started && user.meta.service != own.service);
     let is_followed = owner_of_step(&own.service).is_some()
         || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
-    let may_be_server = !request.is_job && owner_of_step(&own.service).is_none();
     let occasion = directory::Occasion {
         task: own.task,
         is_loan: runs_once && (is_followed || others().next().is_some()),
         is_last: !is_followed,
-        final_at_ms: may_be_server.then(|| clock::now_ms() + ONE_OFF_WAIT_MS),
         has_writers: users.iter().any(|user| user.is_started && user.can_write),
     };
     directory.merge(seed, occasion).await

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use goat_core::model::TaskId;
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
-use goat_system::clock;
 use tar::EntryType;
 use tracing::{info, warn};
 
@@ -35,18 +34,8 @@ pub(super) struct Occasion {
     pub is_loan: bool,
     /// See [`OpenMerge::is_last`].
     pub is_last: bool,
-    /// See [`OpenMerge::final_at_ms`].
-    pub final_at_ms: Option<u64>,
     /// Whether other tasks are writing the volume.
     pub has_writers: bool,
-}
-
-impl Occasion {
-    /// Makes the task a borrower of a merge whose files are all written.
-    fn join(self, open: &mut OpenMerge) {
-        open.borrowers.push(self.task);
-        open.final_at_ms = open.final_at_ms.or(self.final_at_ms);
-    }
 }
 
 pub(super) struct Directory<'a> {
@@ -61,7 +50,7 @@ fn kept_dir(task: TaskId) -> PathBuf {
 impl<'a> Directory<'a> {
     pub(super) async fn read(access: &'a VolumeAccess<'a>) -> Result<Self, Error> {
         let list = read_file(access, Path::new(SENT_FILES_LIST)).await?.and_then(|file| List::parse(&file.data));
-        Ok(Self { access, list: list.map(|list| list.at(clock::now_ms())) })
+        Ok(Self { access, list })
     }
 
     fn open_merge(&self) -> Option<&OpenMerge> {
@@ -118,7 +107,7 @@ impl<'a> Directory<'a> {
         // Another service has merged the same files. Its loan is shared with a borrower, and is final with any other task.
         if plan.written.is_empty() && plan.outcome.deleted.is_empty() {
             next.open = self.open_merge().filter(|_| occasion.is_loan).cloned();
-            next.open.iter_mut().for_each(|open| occasion.join(open));
+            next.open.iter_mut().for_each(|open| open.borrowers.push(occasion.task));
             return self.write_list(&next).await;
         }
 
@@ -130,7 +119,6 @@ impl<'a> Directory<'a> {
             added: plan.outcome.added.clone(),
             previous,
             is_last: occasion.is_last,
-            final_at_ms: None,
         };
         let begun = self.list_with(Some(open.clone()));
         let below_root =
@@ -141,7 +129,7 @@ impl<'a> Directory<'a> {
 
         info!(task_id = %occasion.task, volume = self.access.volume(), files = plan.written.len(), "merging sent files");
         self.execute(plan, occasion.task).await?;
-        occasion.join(&mut open);
+        open.borrowers.push(occasion.task);
         next.open = occasion.is_loan.then_some(open);
         self.write_list(&next).await
     }

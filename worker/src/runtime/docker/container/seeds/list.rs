@@ -234,9 +234,6 @@ pub(super) struct OpenMerge {
     /// Whether no running service merges for itself, so that only a failure takes the files back.
     #[serde(default)]
     pub is_last: bool,
-    /// When the merge becomes final by itself (Unix ms), since a borrower that runs for so long is a server.
-    #[serde(default)]
-    pub final_at_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -294,12 +291,6 @@ impl List {
         let mut hashes = hashes_of(&self.sent);
         hashes.insert(SENT_FILES_LIST.into(), serde_json::to_string(self)?);
         serde_json::to_vec(&hashes)
-    }
-
-    /// Returns the list without a loan that has become final.
-    pub(super) fn at(mut self, now_ms: u64) -> Self {
-        self.open = self.open.filter(|open| open.final_at_ms.is_none_or(|at_ms| now_ms < at_ms));
-        self
     }
 
     fn last_of_slot(&self, seed: &Seed) -> Option<&Revision> {

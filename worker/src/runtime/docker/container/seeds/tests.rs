@@ -131,16 +131,6 @@ fn the_mode_that_a_step_has_set_returns_only_with_the_same_file() {
 }
 
 #[test]
-fn only_a_loan_with_a_time_becomes_final_by_itself() {
-    for (final_at_ms, is_open) in [(None, true), (Some(11), true), (Some(10), false)] {
-        let open = serde_json::json!({ "borrowers": [], "written": {}, "added": [], "final_at_ms": final_at_ms });
-        let mut list = filled("a=1");
-        list.open = serde_json::from_value(open).expect("an open merge");
-        assert_eq!(list.at(10).open.is_some(), is_open);
-    }
-}
-
-#[test]
 fn a_slot_that_an_update_has_not_reached_merges_nothing() {
     let other_slot = seed_with("a=1", 2, ARCHIVE_WITH_MODES);
     let list = filled("a=1").after(&other_slot, &Outcome::default()).after(&seed("a=2"), &Outcome::default());
