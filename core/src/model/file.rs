@@ -28,6 +28,8 @@ pub const ARCHIVE_WITH_MODES: &str = "modes";
 pub const ARCHIVE_WITH_OWNERS: &str = "owners";
 /// The gzip comment of an archive for a volume whose owner the sender does not know. Its owners are only those of a checkout.
 pub const ARCHIVE_OF_CHECKOUT: &str = "checkout";
+/// The gzip comment of an archive whose files are only meant for a new volume.
+pub const ARCHIVE_OF_FIRST_FILL: &str = "first";
 const MAX_NAME_BYTES: usize = 64;
 
 /// Whether a directory's new mode is one that git gives to all, and only takes a right to write away.

@@ -7,7 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::ServiceFile;
-use goat_core::model::file::{ARCHIVE_OF_CHECKOUT, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, is_narrowed_by_checkout};
+use goat_core::model::file::{
+    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, is_narrowed_by_checkout,
+};
 use goat_proto::v1;
 
 use super::archive::{self, Access, Covered, Packed, PackedFile, Selection};
@@ -153,7 +155,7 @@ impl<'a> Seeds<'a> {
         let selection = Selection { covered: to.covered, hollow: &to.hollow, is_writable: true, ignored, owners };
         let packed = archive::pack(path, &selection)?;
         warn_about_ignored(one, &packed.ignored);
-        let seed = file(packed.compress(comment)?);
+        let seed = file(packed.compress(if ignored.is_some() { comment } else { ARCHIVE_OF_FIRST_FILL })?);
 
         let equivalents =
             if own.is_some() && !is_corrected { equivalents(path, selection, &packed) } else { Vec::new() };

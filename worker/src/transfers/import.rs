@@ -1,10 +1,12 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
 use std::collections::HashMap;
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::model::file::SENT_FILES_LIST;
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::TransferOrder;
@@ -21,6 +23,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 64 << 10;
 /// The disk is measured after each so many bytes.
 const MEASURED_BYTES: u64 = 16 << 20;
+/// In the name of each volume into which `apply` sends files.
+const COPY_INFIX: &str = "__copy.";
 
 /// The archive that a client sends, and the way to answer it.
 #[derive(Debug)]
@@ -79,6 +83,7 @@ pub(super) async fn run(
 
 async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
+    let had_list = replaced.as_deref().is_some_and(has_list);
     let root = dir.to_owned();
     let tree = blocking(move || {
         // An earlier agent may have left a part of the files.
@@ -110,7 +115,27 @@ async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -
     if warnings.contains("Cannot ") {
         job.warn(&warnings);
     }
+    if name.contains(COPY_INFIX) {
+        let root = dir.to_owned();
+        blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;
+    }
     blocking(move || Ok(tree.sync()?)).await
+}
+
+fn has_list(dir: &Path) -> bool {
+    dir.join(SENT_FILES_LIST).symlink_metadata().is_ok()
+}
+
+/// Writes an empty list of sent files, so that the next task does not add the files that are meant for a new volume.
+fn mark_as_filled(dir: &Path, had_list: bool) -> io::Result<()> {
+    // A database that has never had a list may refuse a directory with nothing else.
+    if has_list(dir) || (!had_list && dir.read_dir()?.next().is_none()) {
+        return Ok(());
+    }
+    let root = dir.metadata()?;
+    let mut list = std::fs::File::create_new(dir.join(SENT_FILES_LIST))?;
+    std::os::unix::fs::fchown(&list, Some(root.uid()), Some(root.gid()))?;
+    list.write_all(b"{}")
 }
 
 /// Passes an archive on, without the bytes that mark its end. Fails if they are missing.

@@ -80,7 +80,8 @@ impl<'a> Directory<'a> {
         if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
             return Ok(Vec::new());
         }
-        let merge = Merge::of_seed(Some(list), seed, true, PathBuf::new());
+        let seed = seed.meant_for(Some(list));
+        let merge = Merge::of_seed(Some(list), &seed, true, PathBuf::new());
         Ok(merge.plan(&self.find(merge.paths_to_read()).await?).conflicts)
     }
 
@@ -93,6 +94,8 @@ impl<'a> Directory<'a> {
             return self.fill_empty(seed).await;
         }
 
+        let part = seed.meant_for(self.list.as_ref());
+        let seed: &Seed = &part;
         let merge = Merge::of_seed(self.list.as_ref(), seed, occasion.has_writers, kept_dir(occasion.task));
         let mut plan = merge.plan(&self.find(merge.paths_to_read()).await?);
         self.bring_back_kept(seed, &mut plan).await?;

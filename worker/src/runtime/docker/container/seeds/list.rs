@@ -9,12 +9,15 @@
 //!
 //! Agents of format 13 know only the hashes. They drop the other key when they merge, so the two never disagree.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
-use goat_core::model::file::{ARCHIVE_OF_CHECKOUT, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST};
+use goat_core::model::file::{
+    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST,
+};
 use goat_core::model::{ServiceFile, TaskId};
 use goat_proto::images::Hash;
 use serde::{Deserialize, Serialize};
@@ -129,11 +132,13 @@ impl Revision {
 }
 
 /// The files that a task brings.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Seed {
     /// The directory itself, with an empty path, and its contents. Parents come before their children.
     pub entries: Vec<Entry>,
     pub intent: Intent,
+    /// Whether the files are only meant for a new volume.
+    pub is_first_fill: bool,
     /// Whether an update brings them in place of other files. They may equal earlier ones, and still take nothing back.
     pub is_update: bool,
     pub revision: Revision,
@@ -161,9 +166,12 @@ impl Seed {
         let missing: Vec<Entry> = parents.difference(&paths).map(directory).collect();
         entries.extend(missing);
         entries.sort_by(|a, b| a.path.cmp(&b.path));
-        let intent = match GzDecoder::new(bytes).header().and_then(|header| header.comment()) {
+        let decoder = GzDecoder::new(bytes);
+        let comment = decoder.header().and_then(|header| header.comment());
+        let is_first_fill = comment == Some(ARCHIVE_OF_FIRST_FILL.as_bytes());
+        let intent = match comment {
             Some(comment) if comment == ARCHIVE_WITH_OWNERS.as_bytes() => Intent::Owners,
-            Some(comment) if comment == ARCHIVE_WITH_MODES.as_bytes() => Intent::Modes,
+            Some(comment) if is_first_fill || comment == ARCHIVE_WITH_MODES.as_bytes() => Intent::Modes,
             Some(comment) if comment == ARCHIVE_OF_CHECKOUT.as_bytes() => Intent::Checkout,
             _ => Intent::Contents,
         };
@@ -179,6 +187,7 @@ impl Seed {
             revision: Revision::new(Some(name), &hashes_of(&nodes_of(&entries))),
             entries,
             intent,
+            is_first_fill,
             is_update: request.updated_archives.contains(&file.target),
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
@@ -186,6 +195,17 @@ impl Seed {
             task_user: request.spec.container.user.split(':').next().and_then(|user| user.parse().ok()),
             sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
         })
+    }
+
+    /// Returns the part that is meant for a volume. A first fill adds nothing to one that has got other data since.
+    pub(super) fn meant_for(&self, list: Option<&List>) -> Cow<'_, Self> {
+        let Some(list) = list.filter(|list| self.is_first_fill && !list.is_first_fill) else {
+            return Cow::Borrowed(self);
+        };
+        let is_listed = |path: &Path| list.sent.get(path).is_some_and(|node| !node.is_retired);
+        let mut part = Self { is_first_fill: false, ..self.clone() };
+        part.entries.retain(|entry| entry.path.as_os_str().is_empty() || is_listed(&entry.path));
+        Cow::Owned(part)
     }
 
     /// Whether a revision in a list is this one.
@@ -265,6 +285,9 @@ pub(super) struct List {
     /// Outlives the undoing of a loan, since a step that has completed does not run again for the same files.
     #[serde(default)]
     pub prepared: BTreeMap<PathBuf, Prepared>,
+    /// Whether the volume has received nothing but a first fill, which another task may have to complete.
+    #[serde(default)]
+    is_first_fill: bool,
 }
 
 impl List {
@@ -284,7 +307,7 @@ impl List {
 
     /// Returns the list of a new volume while its first files are written.
     pub(super) fn begun(seed: &Seed) -> Self {
-        Self { sent: nodes_of(&seed.entries[..1]), ..Self::default() }
+        Self { sent: nodes_of(&seed.entries[..1]), is_first_fill: seed.is_first_fill, ..Self::default() }
     }
 
     pub(super) fn to_bytes(&self) -> serde_json::Result<Vec<u8>> {
@@ -349,7 +372,8 @@ impl List {
 
     /// Returns the list after a merge of the seed.
     pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
-        let mut next = Self { revision: seed.revision.clone(), open: None, ..self.clone() };
+        let mut next =
+            Self { revision: seed.revision.clone(), open: None, is_first_fill: seed.is_first_fill, ..self.clone() };
         if self.revision != seed.revision {
             next.kept.clear();
         }
