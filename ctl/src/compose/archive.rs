@@ -106,9 +106,10 @@ impl Packed {
 }
 
 /// Whether a directory has a file or a link that git does not ignore, at any depth. One that cannot be read may have.
-pub fn has_files(dir: &Path, ignored: &Ignored<'_>) -> bool {
+/// Without `ignored`, all files count.
+pub fn has_files(dir: &Path, ignored: Option<&Ignored<'_>>) -> bool {
     let Ok(names) = names_in(dir) else { return dir.exists() };
-    let skipped = ignored.among(dir, &names);
+    let skipped = ignored.map(|ignored| ignored.among(dir, &names)).unwrap_or_default();
     let mut paths = names.iter().filter(|name| !skipped.contains(*name)).map(|name| dir.join(name));
     paths.any(|path| !path.symlink_metadata().is_ok_and(|found| found.is_dir()) || has_files(&path, ignored))
 }

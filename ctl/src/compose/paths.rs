@@ -96,7 +96,10 @@ fn classify_inner(
     let [data, copy] = volume_names(relative, context);
     let is_written = uses.iter().any(|one| is_writer(one));
     let part = Kind::Part { volume: volume.clone(), subpath: subpath.to_owned(), is_data: is_written };
-    let has_files = archive::has_files(path, ignored);
+    let has_outer_volume = target.data.contains(volume);
+    // A directory that git ignores as a whole fills its new volumes with all files.
+    let is_first_fill = !has_outer_volume && is_written && ignored.has_directory(&outer.path);
+    let has_files = archive::has_files(path, (!is_first_fill).then_some(ignored));
     let warn_unshared =
         |remedy: &str| field.warn(format!("does not show what services write into {}; {remedy}", outer.relative));
 
@@ -126,7 +129,6 @@ fn classify_inner(
 
     // A service that writes sent files needs a volume into which they are merged. But a stack that was removed has left its data
     // in the outer volume, or the inner one would exist.
-    let has_outer_volume = target.data.contains(volume);
     let is_left = has_outer_volume && target.current.is_empty();
     if has_files && is_written && matches!(outer_kind, Kind::Copy(_)) && !is_left {
         return None;

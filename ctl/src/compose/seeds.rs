@@ -137,7 +137,7 @@ impl<'a> Seeds<'a> {
         if !takes_files {
             if to.takes_files {
                 field.warn(format!("git ignores {relative}, so its changes are not sent; {}", remedy(relative)));
-            } else if exists && archive::has_files(path, self.ignored) {
+            } else if exists && archive::has_files(path, Some(self.ignored)) {
                 field.warn(format!(
                     "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
                 ));
