@@ -86,7 +86,7 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
             continue;
         }
         // A reader leaves nothing behind. It is only harmed by an empty volume, and by files that lack what others wrote.
-        let gets_files = new.is_none() && has_files_at(after, &old.target);
+        let gets_files = new.is_none() && is_in_files(after, &old.target);
         if old.read_only
             && !(gets_files && is_local_volume(old, before))
             && !new.is_some_and(|new| known.lacks(new, after))
@@ -236,6 +236,12 @@ fn describe_target(spec: &ServiceSpec, target: &str, known: &KnownData) -> Strin
 
 fn has_files_at(spec: &ServiceSpec, target: &str) -> bool {
     spec.files.iter().any(|file| Path::new(&file.target) == Path::new(target))
+}
+
+/// Whether the nearest thing that is mounted at a target or above it is sent files.
+fn is_in_files(spec: &ServiceSpec, target: &str) -> bool {
+    let paths = Path::new(target).ancestors().filter_map(Path::to_str);
+    paths.take_while(|path| mount_at(spec, path).is_none()).any(|path| has_files_at(spec, path))
 }
 
 fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
