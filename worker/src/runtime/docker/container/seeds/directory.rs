@@ -211,6 +211,7 @@ impl<'a> Directory<'a> {
             unwanted: open.added.iter().filter(|path| volume_access::is_inside(path)).cloned().collect(),
             has_writers: true,
             kept_dir: kept_dir(task),
+            former_owner: None,
         };
         info!(task_id = %task, volume = self.access.volume(), "undoing a merge of sent files");
         self.execute(merge.plan(&self.find(merge.paths_to_read()).await?), task).await?;

@@ -53,6 +53,8 @@ pub(super) struct Merge<'a> {
     pub has_writers: bool,
     /// The directory for the program's versions.
     pub kept_dir: PathBuf,
+    /// The directory's earlier owner, if an archive without files changes it. The files that were sent before follow.
+    pub former_owner: Option<(u64, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +80,8 @@ fn with_access(entry: &Entry, access: Access) -> Entry {
 impl<'a> Merge<'a> {
     pub(super) fn of_seed(list: Option<&'a List>, seed: &'a Seed, has_writers: bool, kept_dir: PathBuf) -> Self {
         let taken_back = list.and_then(|list| list.taken_back(seed));
+        let is_correction = seed.entries.len() == 1 && (seed.intent == Intent::Owners || taken_back.is_some());
+        let listed_owner = list.and_then(|list| list.sent.get(Path::new(""))?.access).map(|root| root.owner);
         Self {
             // The program may have deleted the list. An update then keeps each differing file as the program's version.
             sent: list
@@ -97,6 +101,7 @@ impl<'a> Merge<'a> {
                 .collect(),
             has_writers,
             kept_dir,
+            former_owner: listed_owner.filter(|owner| is_correction && *owner != Access::of(&seed.entries[0]).owner),
         }
     }
 
@@ -109,6 +114,14 @@ impl<'a> Merge<'a> {
         self.sent(&entry.path).is_none_or(|sent| !sent.has_content_of(&Node::of(entry)))
     }
 
+    /// Returns the paths that may get the new owner of the directory.
+    fn followers(&self) -> Vec<&PathBuf> {
+        let (Some(sent), Some(_)) = (self.sent, self.former_owner) else { return Vec::new() };
+        sent.keys()
+            .filter(|path| path.parent().is_some() && is_inside(path) && !self.unwanted.contains(*path))
+            .collect()
+    }
+
     fn unwanted(&self) -> impl Iterator<Item = &PathBuf> {
         self.unwanted.iter().filter(|path| self.wanted.iter().all(|entry| entry.path != **path))
     }
@@ -118,7 +131,7 @@ impl<'a> Merge<'a> {
         let changed = self.wanted.iter().filter(|entry| self.sent(&entry.path) != Some(&Node::of(entry)));
         let mut paths: BTreeMap<PathBuf, bool> = changed.map(|entry| (entry.path.clone(), !is_dir(entry))).collect();
         let is_file = |path: &Path| self.sent(path).is_some_and(|sent| sent.hash.is_some());
-        paths.extend(self.unwanted().map(|path| (path.clone(), is_file(path))));
+        paths.extend(self.unwanted().chain(self.followers()).map(|path| (path.clone(), is_file(path))));
         let parents: Vec<PathBuf> = paths.keys().flat_map(|path| path.ancestors()).map(Path::to_owned).collect();
         for parent in parents {
             paths.entry(parent).or_insert(false);
@@ -147,7 +160,22 @@ impl<'a> Merge<'a> {
         for path in self.unwanted() {
             self.delete(path, found, &mut plan);
         }
+        for path in self.followers() {
+            self.pass_owner(path, found, &mut plan);
+        }
         plan
+    }
+
+    /// Gives a path the directory's new owner, if it has the former one. Its content stays.
+    fn pass_owner(&self, path: &Path, found: &Found, plan: &mut Plan) {
+        let (Some(present), Some(root)) = (found.entries.get(path), self.wanted.first()) else { return };
+        let now = Access::of(present);
+        // The file is written again, and a running program would go on writing the earlier one.
+        let is_safe = is_dir(present) || !(self.has_writers || found.incomplete.contains(path));
+        if is_safe && self.former_owner == Some(now.owner) {
+            plan.replaced.push(present.clone());
+            plan.written.push(with_access(present, Access { owner: Access::of(root).owner, ..now }));
+        }
     }
 
     /// Returns the entry to write. `is_needed`: the project has changed the content at the path or below it.
