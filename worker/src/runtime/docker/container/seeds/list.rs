@@ -326,6 +326,11 @@ impl List {
             // A loan that was undone has left no trace in its slot, so the managers know better.
             return *last == seed.revision && (!seed.is_update || self.revision == seed.revision);
         }
+        // A further replica of a service that has stayed at earlier files brings nothing new.
+        let is_sibling = |slot: &Slot| slot.service_id == seed.service_id && slot.revision == seed.revision;
+        if !seed.is_update && self.revision != seed.revision && self.slots_of(&seed.service).any(is_sibling) {
+            return true;
+        }
         // An agent of format 13 has recorded no slots.
         let mut revisions = self.history.iter().map(|merge| &merge.from).chain([&self.revision]);
         seed.intent == Intent::Contents && revisions.any(|revision| revision.name.is_none() && seed.is(revision))
