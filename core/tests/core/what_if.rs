@@ -207,3 +207,14 @@ fn a_finding_says_that_its_remedy_was_not_tried() {
     // A second replica is the first of 17 remedies.
     assert_eq!(prediction.findings.iter().filter(|it| it.text.contains("was not tried")).count(), 1);
 }
+
+#[test]
+fn a_rebalance_keeps_the_volume_of_an_image_also_next_to_a_mounted_file() {
+    for (paths, moves) in [(["/data"], 0), (["/tmp"], 1)] {
+        let mut spec = spec("queue", 2);
+        spec.mounts = mounting("/srv/queue.conf", 2).mounts;
+        spec.mounts[0].target = "/data/queue.conf".into();
+        spec.mounts[0].read_only = true;
+        assert_eq!(goat_core::rebalance::plan(&declaring(spec, &paths).state).len(), moves, "{paths:?}");
+    }
+}

@@ -222,3 +222,15 @@ fn a_task_returns_to_its_source_if_the_target_is_drained_during_the_copy() {
     assert_eq!(leader.picture(DB), ["1 running w1"]);
     assert!(error(&leader).contains("w2 was drained meanwhile"));
 }
+
+#[test]
+fn a_follower_without_a_task_takes_its_volume_along() {
+    let mut leader = running(mounting("data", 1));
+    let mut follower = ServiceSpec { name: "follower".into(), ..mounting("other", 1) };
+    follower.container.namespaces.insert("net".into(), format!("service:{}", leader.service_row(DB).spec.name));
+    let follower = leader.start(2, follower);
+    leader.update(follower, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    leader.run_workers();
+    start_move(&mut leader);
+    assert_eq!(leader.state.transfer(TRANSFER).expect("it has started").volumes, ["data", "other"]);
+}
