@@ -137,6 +137,11 @@ fn classify_inner(
     // The data of a database does not belong into the volume with the project's code.
     let is_whole_project = context.project.dir.starts_with(&outer.path);
     if target.has_subpaths && !is_whole_project {
+        if is_written && !has_outer_volume && !has_files && archive::has_files(path, None) {
+            field.warn(format!(
+                "starts empty, since git ignores the files in {relative}; `x-goat.send_ignored` sends them"
+            ));
+        }
         return Some(part);
     }
 
