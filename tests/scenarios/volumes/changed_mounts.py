@@ -151,7 +151,8 @@ def test_a_rename_stays_if_the_step_of_another_service_fails(project: Project) -
     other = failing() | {"pre_start": [{"command": ["false"]}], "image": "absent:1", "pull_policy": "never"}
     project.write({"app": service(), "other": other})
     assert "rolling back" not in project.refusal("--prune")
-    assert service_keys(project) & {"web", "app"} == {"app"}
+    # A failed step ends the command while the removal goes on.
+    wait_until("only the new name is left", lambda: service_keys(project) & {"web", "app"} == {"app"})
 
 
 def test_a_pruned_service_does_not_return_for_another_program(project: Project) -> None:
