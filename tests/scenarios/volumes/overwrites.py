@@ -243,3 +243,13 @@ def test_an_empty_substitute_is_not_taken_for_the_volume_of_another_program(clus
     delete_by_hand(cluster, "w1")
     cluster.docker("w1", "/volumes/create", "--json", '{"Name": "data"}')
     expect(cluster.refusal("service", "scale", "db", 1), "was replaced by an empty one")
+
+
+def test_a_dump_with_another_command_displaces_none_of_the_stack(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "shop")
+    settings = {"store": str(directory / "store"), "password_secret": "password", "dump": "echo rows", "keep_last": 1}
+    project.write({"db": service("data:/data")}, volumes={"data": {"x-goat": {"backup": settings}}})
+    project.apply()
+    for options in ([], ["--dump", "echo schema"]):
+        cluster.goatctl("volume", "backup", "shop_data", "--monitor", "0", *options)
+    assert len(cluster.read("volume", "backups", "shop_data")) == 2

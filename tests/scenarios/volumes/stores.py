@@ -325,4 +325,5 @@ def test_the_stored_load_command_does_not_get_the_dump_of_another_command_unaske
     back_up(cluster, directory, "--dump", "echo other")
     regular = cluster.read("volume", "backups", "data")[0]["id"][:8]
     expect(cluster.refusal("volume", "restore", "data", "--force"), "another command", f"--backup {regular}")
+    expect(cluster.refusal("volume", "restore", "data", "--force", "--load", "sh -c 'cat >/data/db'"), "another command")
     assert restored(cluster, "--backup", regular) == "rows"

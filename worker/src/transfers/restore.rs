@@ -59,6 +59,12 @@ pub(super) async fn run(
         if let Some(text) = catalogue.remark_on(&backup, wanted) {
             job.warn(&text);
         }
+        if restore.snapshot.is_empty() && snapshots.iter().any(|it| it.id == backup.id && it.has_other_command()) {
+            return Err(Error::permanent(format!(
+                "the newest dump, {:.8}, was made by hand with another command than the regular ones; choose one with --backup",
+                backup.id
+            )));
+        }
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
         staged.set_complete(name, backup.id, Some(backup.life)).await?;

@@ -108,6 +108,10 @@ impl Snapshot {
         self.value(NODE_TAG).parse::<NodeId>().is_ok_and(|node| node != own)
     }
 
+    pub fn has_other_command(&self) -> bool {
+        self.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG)
+    }
+
     pub fn recorded_bytes(&self) -> Option<u64> {
         self.value(SIZE_TAG).parse().ok().or(self.summary.as_ref().and_then(|summary| summary.total_bytes_processed))
     }
@@ -144,7 +148,7 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         cluster_id: stored.cluster.clone(),
         life: stored.life.to_string(),
         size_bytes: stored.size_bytes,
-        has_other_command: snapshot.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG),
+        has_other_command: snapshot.has_other_command(),
         is_small: catalogue.larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()

@@ -209,7 +209,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 is_confirmed: row.is_confirmed,
                 is_store_read,
                 started_at_ms: row.started_at_ms,
-                is_extra: row.is_extra,
+                is_extra: row.is_extra || has_other_command,
                 has_other_command,
                 failed_transfers: failed_transfers(known),
                 known_until_ms: known.and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms),
