@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from support.cluster import SHELL, Cluster, started_cluster
+from support.waiting import wait_until
 
 IDLE = "trap exit TERM; while sleep 0.1; do :; done"
 
@@ -54,3 +55,14 @@ class Project:
     def inside(self, key: str, script: str) -> str:
         """Runs a script in the first task of a service."""
         return self.cluster.goatctl("exec", f"{self.name}-{key}.1", "--", "sh", "-c", script).strip()
+
+
+def writer(name: str, *volumes: object) -> dict[str, object]:
+    """Returns a service that appends its name to a file, and goes on for a second after the request to stop."""
+    script = f"left=-1; trap left=10 TERM; while [ $$left != 0 ]; do echo {name} >>/data/log; sleep 0.1; left=$$((left - 1)); done"
+    return service(*volumes, script=script)
+
+
+def writers_in_turn(project: Project, key: str) -> list[str]:
+    wait_until(f"{key} has written", lambda: project.inside(key, f"grep {key} /data/log"))
+    return project.inside(key, "uniq /data/log").split()

@@ -4,13 +4,13 @@ import itertools
 import json
 import shutil
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, expect
-from support.projects import Project, project_cluster, service
+from support.projects import Project, project_cluster, service, writer, writers_in_turn
 from support.terminal import on_terminal
 from support.waiting import wait_until
 
@@ -40,150 +40,6 @@ def project(cluster: Cluster, directory: Path) -> Project:
     return Project(cluster, directory, f"shop{next(STACK_NUMBERS)}")
 
 
-def writer(name: str, *volumes: object) -> dict[str, object]:
-    """Returns a service that appends its name to a file, and goes on for a second after the request to stop."""
-    script = f"left=-1; trap left=10 TERM; while [ $$left != 0 ]; do echo {name} >>/data/log; sleep 0.1; left=$$((left - 1)); done"
-    return service(*volumes, script=script)
-
-
-def writers_in_turn(project: Project, key: str) -> list[str]:
-    wait_until(f"{key} has written", lambda: project.inside(key, f"grep {key} /data/log"))
-    return project.inside(key, "uniq /data/log").split()
-
-
-@pytest.mark.parametrize("options", [[], ["--detach"]], ids=["waiting", "detached"])
-def test_a_renamed_service_writes_only_after_the_old_one(project: Project, options: list[str]) -> None:
-    project.write({"db": writer("db", "data:/data")}, volumes={"data": {}})
-    project.apply()
-    project.write({"postgres": writer("postgres", "data:/data")}, volumes={"data": {}})
-    expect(project.refusal(), f"{project.name}-db", f"{project.name}_data", "--prune")
-    assert ("is not rolled back" in project.apply("--prune", *options)) == bool(options)
-    assert writers_in_turn(project, "postgres") == ["db", "postgres"]
-
-
-def assert_rename_waits_for_migration(project: Project, write: Callable[[str, str], None], mended: str) -> None:
-    """`write` gets the key of the service, and the command of its migration."""
-    write("web", "true")
-    project.apply()
-    write("app", "false")
-    expect(project.refusal("--prune"), "not applied")
-    assert writers_in_turn(project, "web") == ["web"]
-    write("app", mended)
-    project.apply("--prune")
-    assert writers_in_turn(project, "app") == ["web", "app"]
-
-
-def test_a_renamed_service_runs_on_if_the_migration_of_its_new_name_fails(project: Project) -> None:
-    def write(key: str, migration: str) -> None:
-        migrated = {"migrate": {"condition": "service_completed_successfully"}}
-        web = writer(key, "data:/data") | {"depends_on": migrated}
-        project.write({key: web, "migrate": service(script=migration, restart="no")}, volumes={"data": {}})
-
-    assert_rename_waits_for_migration(project, write, mended="echo mended")
-
-
-def test_a_renamed_service_runs_on_if_its_step_fails(cluster: Cluster, project: Project) -> None:
-    def write(key: str, step: str) -> None:
-        project.write({key: writer(key, "data:/data") | {"pre_start": [{"command": [step]}]}}, volumes={"data": {}})
-
-    assert_rename_waits_for_migration(project, write, mended="true")
-    cluster.goatctl("service", "scale", f"{project.name}-app", 0)
-    write("site", "true")
-    expect(project.apply("--prune", "--dry-run"), "the replicas change from 0")
-
-
-@pytest.mark.parametrize(
-    "fault",
-    [
-        {"image": "absent:1", "pull_policy": "never"},
-        {"command": ["false"], "healthcheck": {"test": ["CMD", "false"]}},
-        {"pre_start": [{"command": ["false"]}]},
-    ],
-    ids=["image", "command", "step"],
-)
-def test_a_failed_rename_is_rolled_back(cluster: Cluster, project: Project, fault: dict[str, object]) -> None:
-    project.put("nodes/path/file", "")
-    mounts = ["data:/data", f"{project.directory}/nodes/path:/path"]
-    project.write({"web": writer("web", *mounts) | {"pre_start": [{"command": ["true"]}]}}, volumes={"data": {}})
-    project.apply()
-    project.inside("web", "echo rows >/data/db")
-    project.write({"app": writer("app", *mounts) | fault}, volumes={"data": {}})
-    failed = cluster.attempt(*project.words("--prune"))
-    expect(failed.stderr, f"the rename was rolled back to {project.name}-web")
-    assert failed.returncode == 6
-    assert [row["name"] for row in cluster.read("service", "ls")] == [f"{project.name}-web"]
-    assert project.inside("web", "cat /data/db") == "rows"
-    project.write({"app": writer("app", *mounts)}, volumes={"data": {}})
-    project.apply("--prune")
-    assert writers_in_turn(project, "app") == ["web", "app"]
-
-
-def test_a_rename_that_works_stays_if_another_service_fails(project: Project) -> None:
-    project.write({"web": writer("web", "data:/data")}, volumes={"data": {}})
-    project.apply()
-    broken = service(script="false", healthcheck={"test": ["CMD", "false"]}, depends_on=["app"])
-    project.write({"app": writer("app", "data:/data"), "broken": broken}, volumes={"data": {}})
-    assert "the rename" not in project.refusal("--prune")
-    assert writers_in_turn(project, "app") == ["web", "app"]
-
-
-def failing(*volumes: object) -> dict[str, object]:
-    return service(*volumes, script="exit 1", healthcheck={"test": ["CMD", "false"]})
-
-
-def service_keys(project: Project) -> set[str]:
-    return {row["name"].removeprefix(f"{project.name}-") for row in project.cluster.read("service", "ls")}
-
-
-def test_a_rename_that_is_rolled_back_has_its_earlier_files(project: Project) -> None:
-    project.put("src/code", "good")
-    project.write({"web": service("./src:/src", "data:/data")}, volumes={"data": {}})
-    project.apply()
-    project.put("src/code", "broken")
-    project.write({"app": failing("./src:/src", "data:/data")}, volumes={"data": {}})
-    expect(project.refusal("--prune"), "the rename was rolled back")
-    assert project.inside("web", "cat /src/code") == "good"
-
-
-def test_a_rename_stays_if_the_step_of_another_service_fails(project: Project) -> None:
-    project.write({"web": service()})
-    project.apply()
-    other = failing() | {"pre_start": [{"command": ["false"]}], "image": "absent:1", "pull_policy": "never"}
-    project.write({"app": service(), "other": other})
-    assert "rolling back" not in project.refusal("--prune")
-    # A failed step ends the command while the removal goes on.
-    wait_until("only the new name is left", lambda: service_keys(project) & {"web", "app"} == {"app"})
-
-
-def test_a_pruned_service_does_not_return_for_another_program(project: Project) -> None:
-    project.write({"web": service()})
-    project.apply()
-    project.write({"other": failing()})
-    assert "the rename" not in project.refusal("--prune")
-    assert service_keys(project) == {"other"}
-
-
-def test_only_the_failed_one_of_two_renames_is_rolled_back(project: Project) -> None:
-    volumes: dict[str, object] = {"data": {}, "pages": {}}
-    project.write({"db": service("data:/data"), "web": service("pages:/pages")}, volumes=volumes)
-    project.apply()
-    project.write({"pg": service("data:/data"), "app": failing("pages:/pages"), "proxy": service(depends_on=["app"])}, volumes=volumes)
-    expect(project.refusal("--prune"), f"rolled back to {project.name}-web", f"{project.name}-proxy depends on {project.name}-app")
-    assert service_keys(project) == {"pg", "web", "proxy"}
-
-
-@pytest.mark.parametrize("words", [["scale", "1"], ["update", "--replicas", "1"]], ids=["scale", "update"])
-def test_an_earlier_name_becomes_a_second_writer_with_a_warning(cluster: Cluster, project: Project, words: list[str]) -> None:
-    project.write({"db": service("data:/data")}, volumes={"data": {}})
-    project.apply()
-    cluster.goatctl("service", "scale", f"{project.name}-db", 0)
-    project.write({"postgres": service("data:/data")}, volumes={"data": {}})
-    project.apply()
-    scaled = cluster.attempt("service", words[0], f"{project.name}-db", *words[1:], "--detach")
-    assert scaled.returncode == 0
-    expect(scaled.stderr, f"would both write the volume {project.name}_data")
-
-
 def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -> None:
     # The volume `home` keeps both services on one node.
     volumes: dict[str, object] = {"data": {}, "home": {}}
@@ -196,18 +52,6 @@ def test_a_volume_passes_to_another_service_after_its_writer(project: Project) -
     expect(project.cluster.refusal(*rollback), f"would both write the volume {project.name}_data")
     project.cluster.goatctl("service", "scale", f"{project.name}-db", 0)
     expect(project.cluster.refusal(*rollback), f"would both write the volume {project.name}_data")
-
-
-def test_a_renamed_stack_writes_only_after_the_old_one(cluster: Cluster, project: Project) -> None:
-    volumes = {"data": {"name": "named"}}
-    project.write({"db": writer("db", "data:/data")}, volumes=volumes)
-    project.apply()
-    renamed = Project(cluster, project.directory, "store")
-    renamed.write({"pg": writer("pg", "data:/data")}, volumes=volumes)
-    expect(renamed.refusal(), f"goatctl service rm {project.name}-db")
-    cluster.goatctl("service", "rm", f"{project.name}-db", "--detach")
-    renamed.apply()
-    assert writers_in_turn(renamed, "pg") == ["db", "pg"]
 
 
 def test_services_that_share_a_volume_do_not_wait_for_each_other(cluster: Cluster, project: Project) -> None:

@@ -425,6 +425,29 @@ def test_an_import_gets_no_files_of_an_ignored_directory(project: Project, names
 
 
 @pytest.mark.requires("git")
+@pytest.mark.parametrize("way", ["import", pytest.param("restore", marks=pytest.mark.requires("restic"))])
+def test_the_data_of_an_earlier_first_fill_gets_no_files_of_a_later_one(project: Project, way: str) -> None:
+    cluster, volume = project.cluster, "app__copy.data"
+    saved = cluster.root / f"first-fill-{way}.tar"
+    project.define(db=service("./data:/data"))
+    write_ignored_data(project, "db")
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    store = ["--store", str(saved.with_suffix("")), "--password-secret", "first-fill"]
+    if way == "import":
+        cluster.goatctl("volume", "export", volume, saved)
+    else:
+        cluster.goatctl("secret", "create", "first-fill", "-", stdin="password")
+        cluster.goatctl("volume", "backup", volume, "--stop", *store, "--monitor", "0")
+    cluster.remove_services()
+    cluster.remove_volumes()
+    project.write("data/wal", "local")
+    project.apply()
+    cluster.goatctl("volume", way, volume, *([str(saved)] if way == "import" else store), "--force", "--monitor", "0")
+    assert project.inside("db", "ls /data; cat /data/db").split() == ["db", "rows"]
+
+
+@pytest.mark.requires("git")
 def test_an_ignored_directory_fills_an_inner_mount(project: Project) -> None:
     project.define(web=service("./data:/data"), db=service("./data/db:/db"))
     write_ignored_data(project, "db/rows")

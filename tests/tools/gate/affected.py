@@ -49,7 +49,10 @@ FEATURES = {
     r"access|audit|security": ["scenarios/access", "tests/e2e::security"],
     r"ctl/src/dashboard": ["scenarios/dashboard"],
     r"compose|cmd/apply|cmd/stack": ["tests/harm::compose"],
-    r"cmd/apply|changed_mounts|rollback_data|second_writers|stranded|control_loop/writers": ["scenarios/volumes/changed_mounts"],
+    r"cmd/apply|changed_mounts|rollback_data|second_writers|stranded|control_loop/writers": [
+        "scenarios/volumes/changed_mounts",
+        "scenarios/volumes/renames",
+    ],
     r"cmd/apply|cmd/stack|cmd/restore|cmd/image|compose/(export|backups|build)": ["scenarios/services/projects"],
     r"docker_api": ["tests/e2e::docker_api", "tests/harm::tools"],
     r"network|endpoints": ["tests/harm::packets", "tests/e2e::ingress"],
