@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::image_volumes;
+use super::import::{COPY_INFIX, mark_as_filled};
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
 use crate::runtime::{LocalVolume, mount_points};
@@ -119,6 +120,10 @@ impl Staged {
         let dir = self.dir.clone();
         let mark = Mark { volume: volume.to_owned(), inode: dir.symlink_metadata()?.ino(), snapshot, life };
         blocking(move || {
+            let is_restored = !mark.snapshot.is_empty();
+            if is_restored && mark.volume.contains(COPY_INFIX) {
+                mark_as_filled(&dir, false)?;
+            }
             durable::write(&dir.with_extension("json"), &mark).map_err(|error| Error::permanent(error.to_string()))
         })
         .await

@@ -199,12 +199,19 @@ impl Seed {
 
     /// Returns the part that is meant for a volume. A first fill adds nothing to one that has got other data since.
     pub(super) fn meant_for(&self, list: Option<&List>) -> Cow<'_, Self> {
-        let Some(list) = list.filter(|list| self.is_first_fill && !list.is_first_fill) else {
+        let Some(list) = list.filter(|_| self.is_first_fill) else { return Cow::Borrowed(self) };
+        let differs = |entry: &Entry| list.sent.get(&entry.path).is_some_and(|it| !it.has_content_of(&Node::of(entry)));
+        // Another task has begun this fill, or has brought another part of it.
+        if list.is_first_fill && !self.entries.iter().any(differs) {
             return Cow::Borrowed(self);
-        };
+        }
+        // Only a rollback replaces files: those that a later revision has sent.
+        let is_rollback = list.taken_back(self).is_some();
         let is_listed = |path: &Path| list.sent.get(path).is_some_and(|node| !node.is_retired);
         let mut part = Self { is_first_fill: false, ..self.clone() };
-        part.entries.retain(|entry| entry.path.as_os_str().is_empty() || is_listed(&entry.path));
+        part.entries.retain(|entry| {
+            entry.path.as_os_str().is_empty() || (is_listed(&entry.path) && (is_rollback || !differs(entry)))
+        });
         Cow::Owned(part)
     }
 
@@ -286,6 +293,7 @@ pub(super) struct List {
     #[serde(default)]
     pub prepared: BTreeMap<PathBuf, Prepared>,
     /// Whether the volume has received nothing but a first fill, which another task may have to complete.
+    /// An import or a restore removes this key.
     #[serde(default)]
     is_first_fill: bool,
 }
