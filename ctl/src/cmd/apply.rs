@@ -92,7 +92,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !is_quiet && !context.out.is_json() {
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
     }
-    let renames = rename_rollback::Renames::find(context, &planned, &current, &args).await?;
+    let renames = rename_rollback::Renames::find(context, &planned, &current, &additions, &args).await?;
     if args.dry_run {
         return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
     }
@@ -102,7 +102,11 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         let is_done = match rollout::roll_out(context, &remaining, &args, &mut progress).await {
             Ok(is_done) => is_done,
             Err(failure) => {
-                return Err(renames.after_failure(context, failure, &progress, &additions.backups, &args).await);
+                let failure = renames.after_failure(context, failure, &progress, &additions.backups, &args).await;
+                if !progress.is_interrupted {
+                    additions.sent.report_after_failure(&context.client, &current).await;
+                }
+                return Err(failure);
             }
         };
         if is_done {

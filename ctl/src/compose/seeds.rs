@@ -143,7 +143,11 @@ impl<'a> Seeds<'a> {
                 ));
             }
             return if exists && !is_corrected {
-                Ok(kept)
+                // A renamed service takes the archive of an ignored directory along.
+                let inherits = to.takes_files && self.target.current.iter().all(|now| now.name != spec.name);
+                let inherited =
+                    seeds.iter().map(|(_, file)| *file).find(|file| inherits && file.target == mount.target);
+                Ok(kept.or_else(|| inherited.cloned().map(v1::ServiceFile::from)))
             } else {
                 Packed::default().compress(comment).map(file).map(Some)
             };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use goat_core::model::FileKind;
 use goat_core::model::backup::{BackupSettings, place_of};
+use goat_core::model::{FileKind, ServiceSpec};
 use goat_proto::v1;
 
 use super::versions::NewFile;
@@ -15,9 +15,12 @@ use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
 use crate::exit::{Failure, print_stderr};
 
-/// The new settings by the names of their volumes; `None` deletes them.
 #[derive(Debug, Default)]
-pub struct BackupChanges(BTreeMap<String, Option<v1::BackupSettings>>);
+pub struct BackupChanges {
+    /// The new settings by the names of their volumes; `None` deletes them.
+    changes: BTreeMap<String, Option<v1::BackupSettings>>,
+    earlier: BTreeMap<String, v1::BackupSettings>,
+}
 
 impl BackupChanges {
     /// Fails if the managers would refuse a change. `new_files` are created before the changes are made.
@@ -51,43 +54,45 @@ impl BackupChanges {
                 ));
             }
         }
-        Ok(Self(changes))
+        Ok(Self { changes, earlier: stored })
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.changes.is_empty()
     }
 
     pub fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(name, settings)| {
+        self.changes.iter().map(|(name, settings)| {
             format!("  {} backups of the volume {name}", if settings.is_some() { '~' } else { '-' })
         })
     }
 
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
-        for (name, settings) in &self.0 {
+        for (name, settings) in &self.changes {
             settings.iter().for_each(|settings| backup::warn_about_pipe(name, &settings.dump_command));
             backup::set(client, name, settings.clone(), false).await?;
         }
         Ok(())
     }
 
-    /// Gives the dumps of a service whose rename was rolled back to its old name, or else warns that they will fail.
-    pub async fn return_dumps(&self, client: &Client, heir: &str, old_names: &[&str]) {
-        for (volume, settings) in &self.0 {
-            let Some(settings) = settings.as_ref().filter(|it| it.dump_service == heir) else { continue };
-            let result = if let [old] = old_names {
-                let returned = v1::BackupSettings { dump_service: (*old).to_owned(), ..settings.clone() };
-                backup::set(client, volume, Some(returned), false).await
-            } else {
-                Err(Failure::failed("several services have returned in its place"))
+    /// Takes back the settings that were meant for the heirs of a service that has stayed or returned.
+    pub async fn take_back(&self, client: &Client, old: &ServiceSpec, heirs: &[&str]) {
+        for (volume, settings) in &self.changes {
+            let Some(settings) = settings else { continue };
+            let names_heir = heirs.contains(&settings.dump_service.as_str());
+            let may_mean_heir = settings.dump_service.is_empty() && old.mounts.iter().any(|it| it.source == *volume);
+            let returned = match self.earlier.get(volume) {
+                Some(earlier) if names_heir || may_mean_heir => earlier.clone(),
+                None if names_heir => v1::BackupSettings { dump_service: old.name.clone(), ..settings.clone() },
+                _ => continue,
             };
-            if let Err(failure) = result {
-                print_stderr(&format!(
-                    "warning: the dumps of {volume} still name {heir}, and will fail: {}",
+            print_stderr(&match backup::set(client, volume, Some(returned), false).await {
+                Ok(()) => format!("note: the backups of {volume} go on with the settings for {}", old.name),
+                Err(failure) => format!(
+                    "warning: the backups of {volume} keep their new settings, and may fail: {}",
                     failure.message
-                ));
-            }
+                ),
+            });
         }
     }
 }

@@ -2,15 +2,17 @@
 //!
 //! A rename goes back only if its own heir was seen to fail. A service that may be healthy is never removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::text::list;
-use goat_core::model::{FailureAction, ServiceId, ServiceSpec};
+use goat_core::model::{FailureAction, RestartCondition, ServiceId, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::backups::BackupChanges;
+use super::mounts::has_same_program;
 use super::renames::shares_address;
 use super::rollout::{ATTEMPTS, Progress, roll_out};
+use super::{Additions, check};
 use crate::cli::ApplyArgs;
 use crate::cmd::changed_mounts::is_writing;
 use crate::cmd::restore::current_services;
@@ -18,7 +20,13 @@ use crate::cmd::second_writers::Rivals;
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
-use crate::exit::{Failure, print_stderr};
+use crate::exit::{Exit, Failure, print_stderr};
+
+/// Names the heirs of a service that has returned. Nodes take back the files that were sent for those.
+const RETURN_LABEL: &str = "goat.returned-from";
+
+/// Specs by the names that their services have now.
+type Specs<'a> = BTreeMap<&'a String, &'a ServiceSpec>;
 
 /// A running service that a plan removes in favour of new ones.
 struct Rename<'a> {
@@ -33,6 +41,8 @@ impl<'a> Rename<'a> {
         let created = || planned.iter().filter(|new| new.effect == Effect::Created);
         let candidates = || created().filter(|new| !planned.iter().any(|owner| prepares(new, owner)));
         let mut heirs: Vec<_> = candidates().filter(|new| takes_over(new, old)).collect();
+        let best = heirs.iter().map(|new| likeness(new, old, removed)).max();
+        heirs.retain(|new| Some(likeness(new, old, removed)) == best);
         if heirs.is_empty() {
             // The program alone counts only if neither service has another match.
             heirs.extend(candidates().filter(|new| runs_the_same(new, old)));
@@ -53,6 +63,11 @@ impl<'a> Rename<'a> {
         Some(Self { old, heirs, in_the_way })
     }
 
+    async fn take_back_backups(&self, context: &CommandContext, backups: &BackupChanges) {
+        let heirs: Vec<&str> = self.heirs.iter().map(|heir| heir.name.as_str()).collect();
+        backups.take_back(&context.client, &self.old.spec, &heirs).await;
+    }
+
     /// Whether an heir has failed, and no other one may be running.
     fn has_failed(&self, failed: &BTreeSet<String>, progress: &Progress) -> bool {
         let is_lost = |heir: &PlannedService| {
@@ -68,6 +83,22 @@ impl<'a> Rename<'a> {
 fn prepares(service: &PlannedService, owner: &PlannedService) -> bool {
     let completion = (&service.name, DependencyCondition::Completed);
     owner.after.contains(&service.name) || owner.conditions().any(|own| own == completion)
+}
+
+/// Returns the signs that a service is the new name of `old`, the strongest first.
+fn likeness(new: &PlannedService, old: &CurrentService, removed: &[&CurrentService]) -> [bool; 5] {
+    let Some(spec) = new.new_spec() else { return [false; 5] };
+    let ends = |spec: &ServiceSpec| spec.job.is_some() || spec.restart.condition == RestartCondition::No;
+    let is_like_another = removed
+        .iter()
+        .any(|other| other.id != old.id && (runs_the_same(new, other) || shares_address(spec, &other.spec)));
+    [
+        shares_address(spec, &old.spec),
+        ends(spec) == ends(&old.spec),
+        has_same_program(spec, &old.spec),
+        spec.command == old.spec.command && spec.args == old.spec.args,
+        !is_like_another,
+    ]
 }
 
 fn runs_the_same(new: &PlannedService, old: &CurrentService) -> bool {
@@ -110,11 +141,12 @@ pub(super) struct Renames<'a> {
 }
 
 impl<'a> Renames<'a> {
-    /// Warns if the command will not stay to see them fail.
+    /// Fails if an heir fits nowhere. Warns if the command will not stay to see them fail.
     pub(super) async fn find(
         context: &CommandContext,
         planned: &'a [PlannedService],
         before: &'a [CurrentService],
+        additions: &Additions,
         args: &ApplyArgs,
     ) -> Result<Self, Failure> {
         let mut removed: Vec<&CurrentService> = before.iter().collect();
@@ -129,6 +161,9 @@ impl<'a> Renames<'a> {
             {
                 found.push(rename);
             }
+        }
+        if !found.is_empty() && !args.force {
+            check_placement(context, &found, planned, additions).await?;
         }
         if args.wait.wait.detach && !found.is_empty() {
             let names = old_names(&found);
@@ -150,9 +185,23 @@ impl<'a> Renames<'a> {
         args: &ApplyArgs,
     ) -> Failure {
         let failed = failed_or_blocked(self.planned, progress);
-        let begun = self.found.into_iter().filter(|rename| progress.applied.contains(&rename.old.spec.name));
-        let (undone, mut open): (Vec<_>, Vec<_>) =
-            begun.partition(|rename| !progress.is_interrupted && rename.has_failed(&failed, progress));
+        // An heir that stays may share what it has shared under its old name.
+        let mut before: Specs<'_> = self.before.iter().map(|it| (&it.spec.name, &it.spec)).collect();
+        let (begun, unbegun): (Vec<_>, Vec<_>) =
+            self.found.into_iter().partition(|rename| progress.applied.contains(&rename.old.spec.name));
+        for rename in &begun {
+            let old = rename.old;
+            before.extend(rename.heirs.iter().copied().map(|heir| (&heir.name, &old.spec)));
+        }
+        for rename in &unbegun {
+            rename.take_back_backups(context, backups).await;
+        }
+        let (mut undone, mut open): (Vec<_>, Vec<_>) =
+            begun.into_iter().partition(|rename| !progress.is_interrupted && rename.has_failed(&failed, progress));
+        for Rename { old, in_the_way, .. } in &mut undone {
+            let lost = self.planned.iter().filter(|new| failed.contains(&new.name) && !before.contains_key(&new.name));
+            in_the_way.extend(lost.filter(|new| takes_over(new, old)).map(|new| new.name.clone()));
+        }
         open.retain(|rename| rename.heirs.iter().any(|heir| !progress.reached.contains(&heir.name)));
         if !open.is_empty() {
             let names = old_names(&open);
@@ -165,23 +214,44 @@ impl<'a> Renames<'a> {
 
         let names = old_names(&undone);
         print_stderr(&format!("the rename has failed; rolling back to {names}"));
-        if let Err(second) = roll_back(context, &undone, self.before, args).await {
+        if let Err(second) = roll_back(context, &undone, &before, args).await {
             return failure
                 .with_detail(&format!("\nthe rollback to {names} has failed, too: {}", second.message))
                 .with_hint("apply a corrected file, or the earlier one, with --prune");
         }
-        for service in self.planned {
-            let own = undone.iter().filter(|rename| rename.heirs.contains(&service));
-            let returned: Vec<&str> = own.map(|rename| rename.old.spec.name.as_str()).collect();
-            if !returned.is_empty() {
-                backups.return_dumps(&context.client, &service.name, &returned).await;
-            }
+        for rename in &undone {
+            rename.take_back_backups(context, backups).await;
         }
         warn_about_dependents(&undone, self.planned, progress);
         failure
             .with_detail(&format!("\nthe rename was rolled back to {names}"))
             .with_hint("changes of other services stay; correct the file, and repeat the command")
     }
+}
+
+/// Fails if no task of an heir would get a node. In the preview, the old services have given up their ports and their room.
+async fn check_placement(
+    context: &CommandContext,
+    renames: &[Rename<'_>],
+    planned: &[PlannedService],
+    additions: &Additions,
+) -> Result<(), Failure> {
+    let preview = check::check(&context.client, planned, &additions.networks, &additions.files, true).await?.to_json();
+    // A preview need not complete steps, so it can only judge what waits for none.
+    for new in planned.iter().filter(|new| new.after.is_empty()) {
+        let Some(rename) = renames.iter().find(|rename| rename.in_the_way.contains(&new.name)) else { continue };
+        let mut placements = preview["placements"].as_array().into_iter().flatten();
+        let Some(placement) = placements.find(|it| it["service"] == new.name) else { continue };
+        let reason = placement["reason"].as_str().unwrap_or_default();
+        // Only a node knows for sure whether it has an image or a path.
+        if reason.starts_with("no node fits") && placement["nodes"].as_object().is_some_and(serde_json::Map::is_empty) {
+            let old = &rename.old.spec.name;
+            let message = format!("nothing was changed, since {} cannot run in place of {old}: {reason}", new.name);
+            let hint = format!("correct the file, or make a node available; --force removes {old} anyway");
+            return Err(Failure::new(Exit::CannotBePlaced, message).with_hint(hint));
+        }
+    }
+    Ok(())
 }
 
 fn old_names(renames: &[Rename<'_>]) -> String {
@@ -201,7 +271,7 @@ fn warn_about_dependents(undone: &[Rename<'_>], planned: &[PlannedService], prog
 async fn roll_back(
     context: &CommandContext,
     renames: &[Rename<'_>],
-    before: &[CurrentService],
+    before: &Specs<'_>,
     args: &ApplyArgs,
 ) -> Result<(), Failure> {
     // An old service may still be ending.
@@ -213,7 +283,7 @@ async fn roll_back(
         // Nothing is removed unless the old services can return.
         let mut creations = Vec::new();
         for rename in renames {
-            creations.push(plan_return(rename.old, before, &staying)?);
+            creations.push(plan_return(context, rename, before, &staying).await?);
         }
         // They return only when the tasks of the new ones have ended.
         let removals: Vec<_> = going.iter().map(PlannedService::removal).collect();
@@ -227,19 +297,26 @@ async fn roll_back(
     Err(Failure::failed("other clients have changed the services"))
 }
 
-fn plan_return(
-    old: &CurrentService,
-    before: &[CurrentService],
+async fn plan_return(
+    context: &CommandContext,
+    rename: &Rename<'_>,
+    before: &Specs<'_>,
     staying: &[CurrentService],
 ) -> Result<PlannedService, Failure> {
+    let old = rename.old;
     for CurrentService { spec, .. } in staying {
-        if takes_from(current_spec(before, &spec.name), spec, &old.spec) {
+        if takes_from(before.get(&spec.name).copied(), spec, &old.spec)
+            && (shares_address(spec, &old.spec) || is_writing(&context.client, spec).await?)
+        {
             return Err(Failure::failed(format!("{} now has data or an address of {}", spec.name, old.spec.name)));
         }
     }
     // Its steps were removed with it. They have done their work, and might fail on data that newer ones have changed.
     let mut spec = old.spec.clone();
     spec.placement.after.retain(|step| current_spec(staying, step).is_some());
+    if spec.files.iter().any(|file| file.is_archive && spec.mounts.iter().any(|mount| mount.target == file.target)) {
+        spec.labels.insert(RETURN_LABEL.into(), Vec::from_iter(rename.in_the_way.iter().map(String::as_str)).join(","));
+    }
     // Under its old id, a node would see a restart, and keep the files that were sent for the heir.
     Ok(PlannedService::creation(ServiceId::from_bits(rand::random()), spec))
 }

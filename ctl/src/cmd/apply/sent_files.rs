@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by_checkout};
 use goat_core::model::{FileKind, ServiceSpec};
+use goat_core::service_restore::CurrentService;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -60,6 +61,14 @@ impl List {
         let mut hashes: BTreeMap<PathBuf, String> = serde_json::from_str(&text).ok()?;
         let details = hashes.remove(Path::new(SENT_FILES_LIST)).and_then(|text| serde_json::from_str(&text).ok());
         Some(Self { hashes, ..details.unwrap_or_default() })
+    }
+
+    fn warn_about_kept_since(&self, before: Option<&Self>, service: &str, target: &str) {
+        for (path, place) in &self.kept {
+            if before.is_none_or(|before| before.kept.get(path) != Some(place)) {
+                warn_about_kept(service, target, path, place);
+            }
+        }
     }
 
     fn has_content(&self, path: &Path, file: &PackedFile) -> bool {
@@ -238,16 +247,29 @@ impl SentFiles {
         self.changes.iter().map(describe).collect()
     }
 
+    /// Warns about the files that a failed rollout has set aside. One of the `earlier` services may be all that runs.
+    pub async fn report_after_failure(&self, client: &Client, earlier: &[CurrentService]) {
+        for Change { directory, before, .. } in &self.changes {
+            let mut places = vec![(&directory.service, &directory.target)];
+            for CurrentService { spec, .. } in earlier {
+                let mounts = spec.mounts.iter().filter(|mount| mount.source == directory.volume);
+                places.extend(mounts.map(|mount| (&spec.name, &mount.target)));
+            }
+            for (service, target) in places {
+                if let Some(after) = List::fetch(client, service, target).await {
+                    after.warn_about_kept_since(before.as_ref(), service, target);
+                    break;
+                }
+            }
+        }
+    }
+
     /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
     pub async fn report_conflicts(&self, client: &Client) {
         for Change { directory, before, .. } in &self.changes {
             let SentDirectory { service, target, .. } = directory;
             let Some(after) = List::fetch(client, service, target).await else { continue };
-            for (path, place) in &after.kept {
-                if before.as_ref().is_none_or(|before| before.kept.get(path) != Some(place)) {
-                    warn_about_kept(service, target, path, place);
-                }
-            }
+            after.warn_about_kept_since(before.as_ref(), service, target);
             for (path, _) in
                 directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))
             {

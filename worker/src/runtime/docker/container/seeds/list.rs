@@ -30,6 +30,8 @@ use crate::task::archive::{self, Entry};
 pub(super) const KEPT: &str = ".goat-kept";
 /// The archive of all that an open merge has replaced.
 pub(super) const UNDO: &str = ".goat-undo";
+/// The label in which `apply` names the failed heirs of a service that it brings back, with commas between them.
+const RETURN_LABEL: &str = "goat.returned-from";
 /// Merges that can be taken back by a rollback.
 const MAX_HISTORY: usize = 32;
 
@@ -147,6 +149,8 @@ pub(super) struct Seed {
     pub slot: String,
     /// Tells a service from an earlier one with its name.
     pub service_id: String,
+    /// The services of a failed rename, whose merges this one takes back.
+    pub heirs: Vec<String>,
     /// Whether a new volume gets the directory's owner. Agents of format 13 could not set it for a read-only container.
     pub sets_first_owner: bool,
     /// The user of the task, if it is given as a number.
@@ -192,6 +196,14 @@ impl Seed {
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
             service_id: request.meta.service_id.to_string(),
+            heirs: request
+                .spec
+                .labels
+                .get(RETURN_LABEL)
+                .into_iter()
+                .flat_map(|names| names.split(','))
+                .map(String::from)
+                .collect(),
             task_user: request.spec.container.user.split(':').next().and_then(|user| user.parse().ok()),
             sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
         })
@@ -362,14 +374,26 @@ impl List {
 
     /// Returns the place in the history to which the seed's slot goes back, if it does.
     fn return_point(&self, seed: &Seed) -> Option<usize> {
-        self.last_of_slot(seed).filter(|_| self.revision != seed.revision && !seed.is_update)?;
-        self.history.iter().rposition(|merge| seed.is(&merge.from))
+        if self.revision == seed.revision || seed.is_update {
+            return None;
+        }
+        let at = self.history.iter().rposition(|merge| seed.is(&merge.from))?;
+        let follows_heir = self.history[at..].iter().any(|merge| self.is_of_heir(merge, seed));
+        (self.last_of_slot(seed).is_some() || follows_heir).then_some(at)
+    }
+
+    /// Whether the seed's slot returns after a failed rename, whose files this merge has brought.
+    fn is_of_heir(&self, merge: &PastMerge, seed: &Seed) -> bool {
+        let mut slots = seed.heirs.iter().flat_map(|heir| self.slots_of(heir));
+        self.last_of_slot(seed).is_none() && slots.any(|slot| slot.revision == merge.to)
     }
 
     /// Returns the merges that the seed takes back; `None` if it is no rollback.
     pub(super) fn taken_back(&self, seed: &Seed) -> Option<Vec<&PastMerge>> {
         // Another service may get other parts of the directory.
-        let is_own = |merge: &&PastMerge| merge.service == seed.service || Some(&merge.to) == self.last_of_slot(seed);
+        let is_own = |merge: &&PastMerge| {
+            merge.service == seed.service || Some(&merge.to) == self.last_of_slot(seed) || self.is_of_heir(merge, seed)
+        };
         Some(self.history[self.return_point(seed)?..].iter().filter(is_own).collect())
     }
 
