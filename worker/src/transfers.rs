@@ -12,6 +12,7 @@ mod commands;
 mod dump;
 mod error;
 mod file_search;
+mod first_fill;
 mod image_volumes;
 mod import;
 mod job;

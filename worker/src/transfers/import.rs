@@ -1,12 +1,10 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::TransferOrder;
@@ -14,6 +12,7 @@ use goat_tree_copy::Tree;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+use super::first_fill::{COPY_INFIX, has_list, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
 use super::tar;
@@ -23,8 +22,6 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 64 << 10;
 /// The disk is measured after each so many bytes.
 const MEASURED_BYTES: u64 = 16 << 20;
-/// In the name of each volume into which `apply` sends files.
-pub(super) const COPY_INFIX: &str = "__copy.";
 
 /// The archive that a client sends, and the way to answer it.
 #[derive(Debug)]
@@ -120,49 +117,6 @@ async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -
         blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;
     }
     blocking(move || Ok(tree.sync()?)).await
-}
-
-fn has_list(dir: &Path) -> bool {
-    dir.join(SENT_FILES_LIST).symlink_metadata().is_ok()
-}
-
-/// Makes the list of sent files say that the next task must not add the files that are meant for a new volume.
-pub(super) fn mark_as_filled(dir: &Path, had_list: bool) -> io::Result<()> {
-    if has_list(dir) {
-        return end_first_fill(&dir.join(SENT_FILES_LIST));
-    }
-    // A database that has never had a list may refuse a directory with nothing else.
-    if !had_list && dir.read_dir()?.next().is_none() {
-        return Ok(());
-    }
-    let root = dir.metadata()?;
-    let mut list = std::fs::File::create_new(dir.join(SENT_FILES_LIST))?;
-    std::os::unix::fs::fchown(&list, Some(root.uid()), Some(root.gid()))?;
-    list.write_all(b"{}")?;
-    list.sync_all()
-}
-
-fn end_first_fill(path: &Path) -> io::Result<()> {
-    // A task may have put anything there, such as a link.
-    let found = path.symlink_metadata()?;
-    if !found.is_file() || found.len() > MAX_UNPACKED_BYTES as u64 {
-        return Ok(());
-    }
-    let Some(data) = without_first_fill(&std::fs::read(path)?) else { return Ok(()) };
-    let mut list = std::fs::File::create(path)?;
-    list.write_all(&data)?;
-    list.sync_all()
-}
-
-/// `None` if the data is not the list of a first fill.
-fn without_first_fill(data: &[u8]) -> Option<Vec<u8>> {
-    let mut list: HashMap<String, String> = serde_json::from_slice(data).ok()?;
-    let mut details: HashMap<String, serde_json::Value> = serde_json::from_str(list.get(SENT_FILES_LIST)?).ok()?;
-    if !details.remove("is_first_fill")?.as_bool()? {
-        return None;
-    }
-    list.insert(SENT_FILES_LIST.into(), serde_json::to_string(&details).ok()?);
-    serde_json::to_vec(&list).ok()
 }
 
 /// Passes an archive on, without the bytes that mark its end. Fails if they are missing.

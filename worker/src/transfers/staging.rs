@@ -20,8 +20,8 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
+use super::first_fill::{COPY_INFIX, mark_as_filled};
 use super::image_volumes;
-use super::import::{COPY_INFIX, mark_as_filled};
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use crate::persistence::durable;
 use crate::runtime::{LocalVolume, mount_points};
