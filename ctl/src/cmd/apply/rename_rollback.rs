@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::text::list;
 use goat_core::model::{FailureAction, RestartCondition, ServiceId, ServiceSpec};
+use goat_core::scheduler::NO_NODE_FITS;
 use goat_core::service_restore::CurrentService;
 
 use super::backups::BackupChanges;
@@ -162,7 +163,8 @@ impl<'a> Renames<'a> {
                 found.push(rename);
             }
         }
-        if !found.is_empty() && !args.force {
+        // A dry run and a detached one have always ended with 0 here.
+        if !found.is_empty() && !args.force && !args.dry_run && !args.wait.wait.detach {
             check_placement(context, &found, planned, additions).await?;
         }
         if args.wait.wait.detach && !found.is_empty() {
@@ -244,7 +246,7 @@ async fn check_placement(
         let Some(placement) = placements.find(|it| it["service"] == new.name) else { continue };
         let reason = placement["reason"].as_str().unwrap_or_default();
         // Only a node knows for sure whether it has an image or a path.
-        if reason.starts_with("no node fits") && placement["nodes"].as_object().is_some_and(serde_json::Map::is_empty) {
+        if reason.starts_with(NO_NODE_FITS) && placement["nodes"].as_object().is_some_and(serde_json::Map::is_empty) {
             let old = &rename.old.spec.name;
             let message = format!("nothing was changed, since {} cannot run in place of {old}: {reason}", new.name);
             let hint = format!("correct the file, or make a node available; --force removes {old} anyway");
