@@ -327,3 +327,21 @@ def test_the_stored_load_command_does_not_get_the_dump_of_another_command_unaske
     expect(cluster.refusal("volume", "restore", "data", "--force"), "another command", f"--backup {regular}")
     expect(cluster.refusal("volume", "restore", "data", "--force", "--load", "sh -c 'cat >/data/db'"), "another command")
     assert restored(cluster, "--backup", regular) == "rows"
+
+
+def test_a_backup_whose_files_were_cut_replaces_no_data(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "rows")
+    # The result of `restic repair snapshots`, which 0.14 lacks.
+    hook.write_text(f'case "$*" in *--verify*) {REAL_RESTIC} "$@"; truncate -s 1 "$7/_data/db"; exit;; esac')
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "has only 1 of the 4 bytes")
+    assert (cluster.files("data") / "db").read_text() == "rows"
+
+
+def test_a_restore_does_not_depend_on_the_cache_of_its_node(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text(f"export RESTIC_CACHE_DIR={directory}/cache")
+    save(cluster, directory, "rows")
+    cached = [path for path in (directory / "cache").glob("*/*/*/*") if path.is_file()]
+    assert cached
+    for path in cached:
+        path.write_bytes(bytes(path.stat().st_size))
+    assert restored(cluster) == "rows"

@@ -5,7 +5,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 /// Returns the path, below `root`, of an entry that is wanted.
-pub(super) fn find(root: &Path, is_wanted: impl Fn(&DirEntry) -> io::Result<bool>) -> io::Result<Option<PathBuf>> {
+pub(super) fn find(
+    root: &Path,
+    mut is_wanted: impl FnMut(&DirEntry) -> io::Result<bool>,
+) -> io::Result<Option<PathBuf>> {
     let mut unread = vec![root.to_owned()];
     while let Some(dir) = unread.pop() {
         for entry in unless_deleted(dir.read_dir())?.into_iter().flatten() {
@@ -19,6 +22,18 @@ pub(super) fn find(root: &Path, is_wanted: impl Fn(&DirEntry) -> io::Result<bool
         }
     }
     Ok(None)
+}
+
+/// Adds up the lengths of all files as restic does: once for each name.
+pub(super) fn total_length(root: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    find(root, |entry| {
+        if entry.file_type()?.is_file() {
+            bytes += entry.metadata()?.len();
+        }
+        Ok(false)
+    })?;
+    Ok(bytes)
 }
 
 /// The task may delete what is being read. Any other error must not pass for an absence of files.

@@ -66,6 +66,7 @@ pub(super) struct BackupStatus {
 pub(super) struct Restic<'a> {
     machine: &'a Machine,
     environment: &'a [String],
+    uses_cache: bool,
 }
 
 /// Refuses the output of `restic version` if that version is too old. One that cannot be read passes.
@@ -101,7 +102,12 @@ pub(super) async fn end_abandoned(machine: &Machine, mut abandoned: mpsc::Receiv
 
 impl<'a> Restic<'a> {
     pub const fn new(machine: &'a Machine, environment: &'a [String]) -> Self {
-        Self { machine, environment }
+        Self { machine, environment, uses_cache: true }
+    }
+
+    /// Reads only the store itself. restic 0.14 takes damage in the node's cache for damage of the store.
+    pub const fn without_cache(self) -> Self {
+        Self { uses_cache: false, ..self }
     }
 
     pub fn store(&self) -> &str {
@@ -111,7 +117,9 @@ impl<'a> Restic<'a> {
     fn start(&self, arguments: &[&str], dir: &Path) -> Result<Process, Error> {
         // restic keeps all processors busy, and shares the agent's cgroup. The heartbeats must come first.
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "nice", "restic"]).args(arguments).current_dir(dir).kill_on_drop(true);
+        command.args(["--pdeathsig", "KILL", "nice", "restic"]);
+        command.args((!self.uses_cache && arguments.first() == Some(&"--no-lock")).then_some("--no-cache"));
+        command.args(arguments).current_dir(dir).kill_on_drop(true);
         for (key, _) in
             std::env::vars_os().filter(|(key, _)| key.to_str().is_some_and(|key| key.starts_with("RESTIC_")))
         {

@@ -10,10 +10,10 @@ use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of, log_step};
-use super::load;
 use super::restic::Restic;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::staging::{self, Staged};
+use super::{file_search, load};
 
 /// Interval at which the disk is measured during a download.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,7 +32,7 @@ pub(super) async fn run(
             staging::check_replaceable(job, order, name).await?;
             job.machine.fetch_images(order).await?;
         }
-        let restic = Restic::new(job.machine, &restore.environment);
+        let restic = Restic::new(job.machine, &restore.environment).without_cache();
         job.note("opening the store");
         restic.open(false).await?;
         let mut snapshots = restic.snapshots(&restore.volume).await?;
@@ -67,6 +67,14 @@ pub(super) async fn run(
         }
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
+        if let Some(lack) = missing_part(&backup, &staged.dir).await? {
+            if is_load || order.overwrites {
+                return Err(Error::permanent(format!(
+                    "{lack}; --backup ID restores another, and restic itself what is left"
+                )));
+            }
+            job.warn(&lack);
+        }
         staged.set_complete(name, backup.id, Some(backup.life)).await?;
         log_step(job.id, "mark");
     }
@@ -104,6 +112,15 @@ fn check_last_is_listed(restore: &RestoreOrder, snapshots: &[Snapshot]) -> Resul
         "the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store; if the volume has had another store, \
          name that with --store; `goatctl volume backups {volume}` lists the older ones, and --backup ID restores one"
     )))
+}
+
+/// Says how much a downloaded backup lacks. `restic repair snapshots` cuts damaged files, and keeps the recorded size.
+async fn missing_part(backup: &StoredBackup, dir: &Path) -> Result<Option<String>, Error> {
+    let dir = dir.to_owned();
+    let found_bytes = blocking(move || Ok(file_search::total_length(&dir)?)).await?;
+    Ok(backup.size_bytes.filter(|saved_bytes| found_bytes < *saved_bytes).map(|saved_bytes| {
+        format!("the backup {:.8} has only {found_bytes} of the {saved_bytes} bytes that were saved, as after a repair of its store", backup.id)
+    }))
 }
 
 async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir: &Path) -> Result<(), Error> {
