@@ -25,6 +25,8 @@ const QUEUED_PARTS: usize = 16;
 const MAGIC_AT: usize = 257;
 /// An archive ends with two blocks of zeros.
 const END_OF_ARCHIVE_BYTES: u64 = 1_024;
+/// tar fills its last record with zeros: 10 KiB, unless a user has chosen larger ones.
+const MAX_PADDING_BYTES: usize = 1 << 20;
 
 enum Source {
     Directory { root: PathBuf, owner: Option<(u32, u32)> },
@@ -142,7 +144,12 @@ fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
     }
     read?;
     // tar would ignore the rest without a word.
-    for byte in io::BufReader::new(copy).bytes() {
+    for (count, byte) in io::BufReader::new(copy).bytes().enumerate() {
+        if count > MAX_PADDING_BYTES {
+            return Err(io::Error::other(
+                "the archive ends with more than 1 MiB of zeros, as after a download that broke off",
+            ));
+        }
         if byte? != 0 {
             return Err(io::Error::other(
                 "there is data after the end of the archive; join archives with `tar --concatenate`",
@@ -253,6 +260,9 @@ mod tests {
         assert_eq!(copy, whole);
         let error = copy_archive(&whole.repeat(2)[..], io::sink()).expect_err("there are two");
         assert!(error.to_string().contains("after the end"), "{error}");
+        let unfinished = [&whole[..1_000], &vec![0; 2 * MAX_PADDING_BYTES][..]].concat();
+        let error = copy_archive(&unfinished[..], io::sink()).expect_err("zeros have taken the place of files");
+        assert!(error.to_string().contains("of zeros"), "{error}");
         for length in (256..=3_072).step_by(256) {
             let error = copy_archive(&whole[..length], io::sink()).expect_err("it is cut");
             assert!(error.to_string().contains("incomplete"), "{length}: {error}");
