@@ -216,6 +216,7 @@ async fn is_unused_volume(machine: &Machine, transfer: TransferId, mark: &Mark) 
 /// Removes the staging volumes of some transfers, and the empty volumes that they have created without a commit.
 pub(super) async fn remove(machine: &Machine, is_abandoned: impl Fn(TransferId) -> bool) -> Result<(), Error> {
     let volumes = machine.volumes();
+    let mut result = Ok(());
     for transfer in volumes.staged_transfers().await?.into_iter().filter(|id| is_abandoned(*id)) {
         // The volumes go first, since only the marks have their names.
         let root = volumes.staging_dir(transfer).await?;
@@ -227,9 +228,13 @@ pub(super) async fn remove(machine: &Machine, is_abandoned: impl Fn(TransferId) 
                 log_step(transfer, "remove-empty-volume");
             }
         }
-        volumes.remove_staging(transfer).await?;
+        // One that cannot be deleted, as with an immutable file, must not keep the others on the disk.
+        if let Err(error) = volumes.remove_staging(transfer).await {
+            result = Err(error.into());
+            continue;
+        }
         log_step(transfer, "remove-staging");
         info!(transfer_id = %transfer, "deleted the staging volume of a transfer");
     }
-    Ok(())
+    result
 }
