@@ -198,6 +198,17 @@ pub async fn kill_all_leftovers(layout: &Layout) {
     let _ = ip(&["netns", "delete", &switch_namespace(layout)]).await;
 }
 
+/// Whether a cluster in another directory runs daemons under the names that this ended one has had.
+pub fn is_subnet_reused(ended: &Layout) -> bool {
+    let name = namespace(ended, 1);
+    let dir = format!("{}/", ended.dir.display());
+    command_lines().iter().any(|(_, args)| {
+        args.first().is_some_and(|program| program.ends_with("dockerd"))
+            && args.iter().any(|arg| arg.ends_with(&name))
+            && !args.iter().any(|arg| arg.contains(&dir))
+    })
+}
+
 /// Kills everything that a dead daemon had started, including containers that were just starting, as a power failure of
 /// its machine would.
 pub async fn power_off(layout: &Layout, n: u8) {
