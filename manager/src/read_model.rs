@@ -135,6 +135,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         life: row.life().to_string(),
         is_spare: row.is_spare && has_copy_in_use,
         is_marked: row.is_marked,
+        is_diverged: row.is_diverged,
         is_left_over: row.is_spare && !has_copy_in_use,
         is_older_than_backup: state.is_older_than_backup(row) && !row.has_own_data(),
         is_per_node: goat_core::volumes::transfers::untied_service(state, &row.name).is_some(),

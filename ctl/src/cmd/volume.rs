@@ -13,7 +13,7 @@ use goat_proto::v1::{FindVolumesRequest, ForgetVolumeRequest, RemoveVolumeReques
 use serde_json::json;
 
 use super::file::report;
-use super::rollback_data;
+use super::{confirmation, rollback_data};
 use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -39,6 +39,7 @@ pub async fn rm(
         [volume] => {
             if let Some(home) = home.filter(|_| volume.is_spare && !forget && !force) {
                 check_is_not_last(context, volume, &home).await?;
+                confirm_loss(volume)?;
             }
             remove(context, volume, forget, &spares).await
         }
@@ -75,6 +76,20 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
         .with_hint(format!(
             "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force deletes it"
         )))
+}
+
+/// Warns of a copy with data of its own, and asks on a terminal. A script deletes it as it always has.
+fn confirm_loss(spare: &Volume) -> Result<(), Failure> {
+    let Volume { name, node, .. } = spare;
+    if !spare.is_diverged {
+        return Ok(());
+    }
+    print_stderr(&format!("warning: the copy on {node} may have data that {name} lacks"));
+    if !confirmation::can_ask() || matches!(confirmation::ask("Delete it? [y/N]")?.as_str(), "y" | "yes") {
+        return Ok(());
+    }
+    Err(Failure::failed("nothing was deleted: not confirmed")
+        .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")))
 }
 
 pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
@@ -163,6 +178,7 @@ async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failu
             "created_at": rfc3339(volume.created_at_ms),
             "services": volume.services,
             "spare": volume.is_spare,
+            "set_aside": volume.is_diverged,
             "life": non_empty(&volume.life),
             "size_bytes": sizes.bytes_of(volume),
             "missing": sizes.is_missing(volume),
@@ -176,7 +192,11 @@ async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failu
             age(volume.created_at_ms),
             size(volume),
             life_text(&volume.life),
-            if volume.is_spare { "- (an earlier copy)".into() } else { or_dash(&volume.services.join(", ")) },
+            match (volume.is_spare, volume.is_diverged) {
+                (true, true) => "- (set aside; may have newer data)".into(),
+                (true, false) => "- (an earlier copy)".into(),
+                (false, _) => or_dash(&volume.services.join(", ")),
+            },
         ]
     };
     context.out.list(volumes, to_json, &["NAME", "NODE", "NODE STATE", "CREATED", "SIZE", "LIFE", "SERVICES"], row)

@@ -10,6 +10,7 @@ from support.programs import expect
 from support.projects import Project, project_cluster, service
 from support.restic import PASSWORD
 from support.sample_data import other_than
+from support.terminal import on_terminal
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
@@ -217,6 +218,8 @@ def test_a_substitute_with_files_is_other_data(cluster: Cluster, directory: Path
         expect(cluster.refusal("volume", "move", "data", "--to", source, "--force"), "created again")
     wait_until("status names the earlier copy", lambda: f"{source} has an unused copy of data" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    expect(cluster.goatctl("volume", "ls"), "set aside")
+    assert on_terminal(cluster, "n", "volume", "rm", "data", "--node", source).returncode == 1
     assert (cluster.files("data", source) / "db").read_text() == "rows"
 
 
