@@ -173,7 +173,7 @@ async fn run_volume(context: &CommandContext, command: VolumeCommand) -> Result<
         VolumeCommand::Move(args) => transfer::move_volumes(context, args).await,
         VolumeCommand::Backup(args) => backup::back_up(context, *args).await,
         VolumeCommand::Backups { name: Some(name), node, store } => backup::list(context, &name, node, store).await,
-        VolumeCommand::Backups { name: None, .. } => backup::overview(context).await,
+        VolumeCommand::Backups { name: None, node, store } => backup::overview(context, node, store).await,
         VolumeCommand::Restore(args) => volume::restore::restore(context, *args).await,
         VolumeCommand::Import(args) => volume::import::import(context, *args).await,
         VolumeCommand::Export { name, destination, node } => {

@@ -314,6 +314,7 @@ def test_a_return_to_an_earlier_store_does_not_restore_its_old_backup_unasked(cl
     save(cluster, directory / "b", "new", "--keep-last", 2)
     ended = cluster.attempt("volume", "backup", "data", "--store", directory / "a/store", "--schedule", "0 3 29 2 *")
     expect(cluster.refusal("volume", "restore", "data", "--force"), "--store", "--backup")
+    expect(cluster.attempt("volume", "backups", "--store", directory / "b/store").stderr, "no store is read")
     expect(ended.stderr, "--keep-last 2 does not apply")
     assert restored(cluster, "--store", directory / "b/store") == "new"
 

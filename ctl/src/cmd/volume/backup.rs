@@ -309,7 +309,10 @@ fn problem(row: &VolumeBackups) -> String {
 }
 
 /// Prints the settings and last results of all volumes.
-pub async fn overview(context: &CommandContext) -> Result<(), Failure> {
+pub async fn overview(context: &CommandContext, node: Option<String>, store: StoreFlags) -> Result<(), Failure> {
+    if [node, store.repository, store.password_secret, store.credentials_secret].iter().any(Option::is_some) {
+        print_stderr("warning: without the name of a volume, no store is read, and the options are ignored");
+    }
     let rows = context.client.list_backup_settings().await?.volumes;
     let row = |row: &VolumeBackups| {
         let settings = row.settings.clone().unwrap_or_default();
