@@ -10,7 +10,10 @@ const MAX_WARNINGS: usize = 5;
 
 /// Returns one warning for each volume whose backups need a person.
 pub fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
-    let mut problems = state.all_backups().filter_map(|row| warning(state, row, now_ms));
+    // Users restore in this order, and the services of other volumes may need their database to become healthy.
+    let (dumps, files): (Vec<_>, Vec<_>) =
+        state.all_backups().partition(|row| matches!(row.settings.method, BackupMethod::Dump { .. }));
+    let mut problems = dumps.into_iter().chain(files).filter_map(|row| warning(state, row, now_ms));
     let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(problems.count()).filter(|count| *count > 0);
     warnings.extend(more.map(|count| format!("{count} more backups need attention: `goatctl volume backups`")));
