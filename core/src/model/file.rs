@@ -30,6 +30,8 @@ pub const ARCHIVE_WITH_OWNERS: &str = "owners";
 pub const ARCHIVE_OF_CHECKOUT: &str = "checkout";
 /// The gzip comment of an archive whose files are only meant for a new volume.
 pub const ARCHIVE_OF_FIRST_FILL: &str = "first";
+/// The label of a service that returns after a failed rename: its heirs, with commas between them. Nodes take back their files.
+pub const RETURN_LABEL: &str = "goat.returned-from";
 const MAX_NAME_BYTES: usize = 64;
 
 /// Whether a directory's new mode is one that git gives to all, and only takes a right to write away.

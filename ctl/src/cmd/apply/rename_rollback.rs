@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::model::file::RETURN_LABEL;
 use goat_core::model::text::list;
 use goat_core::model::{FailureAction, RestartCondition, ServiceId, ServiceSpec};
 use goat_core::scheduler::NO_NODE_FITS;
@@ -22,9 +23,6 @@ use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::exit::{Exit, Failure, print_stderr};
-
-/// Names the heirs of a service that has returned. Nodes take back the files that were sent for those.
-const RETURN_LABEL: &str = "goat.returned-from";
 
 /// Specs by the names that their services have now.
 type Specs<'a> = BTreeMap<&'a String, &'a ServiceSpec>;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use goat_core::model::file::{
-    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, SENT_FILES_LIST,
+    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, RETURN_LABEL, SENT_FILES_LIST,
 };
 use goat_core::model::{ServiceFile, TaskId};
 use goat_proto::images::Hash;
@@ -30,8 +30,6 @@ use crate::task::archive::{self, Entry};
 pub(super) const KEPT: &str = ".goat-kept";
 /// The archive of all that an open merge has replaced.
 pub(super) const UNDO: &str = ".goat-undo";
-/// The label in which `apply` names the failed heirs of a service that it brings back, with commas between them.
-const RETURN_LABEL: &str = "goat.returned-from";
 /// Merges that can be taken back by a rollback.
 const MAX_HISTORY: usize = 32;
 
