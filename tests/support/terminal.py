@@ -12,7 +12,7 @@ def on_terminal(cluster: Cluster, answer: str, *words: object) -> int:
     keyboard, terminal = os.openpty()
     os.write(keyboard, f"{answer}\n".encode())
     ended = subprocess.run(
-        cluster.command(*words, "--quiet"),
+        cluster.command(*words),
         stdin=terminal,
         stdout=subprocess.DEVNULL,
         stderr=terminal,

@@ -213,9 +213,9 @@ def test_a_drain_asks_on_a_terminal_before_it_stops_a_service(cluster: Cluster) 
     create_with_rows(cluster, "tied")
     home = cluster.node_of("tied")
     task = cluster.running("pg")[0]["id"]
-    assert on_terminal(cluster, "", "node", "drain", home) == 1
+    assert on_terminal(cluster, "", "node", "drain", home, "--quiet") == 1
     assert cluster.running("pg")[0]["id"] == task
-    assert on_terminal(cluster, "m", "node", "drain", home) == 0
+    assert on_terminal(cluster, "m", "node", "drain", home, "--quiet") == 0
     assert cluster.running("pg")[0]["node"] != home
     assert cluster.goatctl("exec", "pg.1", "cat", "/data/db") == "rows\n"
 

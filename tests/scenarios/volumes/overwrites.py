@@ -219,7 +219,7 @@ def test_a_substitute_with_files_is_other_data(cluster: Cluster, directory: Path
     wait_until("status names the earlier copy", lambda: f"{source} has an unused copy of data" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     expect(cluster.goatctl("volume", "ls"), "set aside")
-    assert on_terminal(cluster, "n", "volume", "rm", "data", "--node", source).returncode == 1
+    assert on_terminal(cluster, "n", "volume", "rm", "data", "--node", source) == 1
     assert (cluster.files("data", source) / "db").read_text() == "rows"
 
 
