@@ -161,7 +161,7 @@ def test_a_drain_asks_before_it_discards_data_that_only_the_image_declares(clust
     home = cluster.running("queue")[0]["node"]
     expect(cluster.attempt("node", "drain", home, "--dry-run").stderr, 'discards the data of queue in "/data"')
     for command in ("node drain", "node drain --move-volumes", "cluster leave"):
-        assert on_terminal(cluster, "n", *command.split(, "--quiet"), home) == 1
+        assert on_terminal(cluster, "n", *command.split(), home, "--quiet") == 1
     assert cluster.goatctl("exec", "queue.1", "cat", "/data/db") == "jobs\n"
     cluster.goatctl("node", "drain", home)
     cluster.goatctl("node", "activate", home)
