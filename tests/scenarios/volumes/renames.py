@@ -243,3 +243,16 @@ def test_a_service_returns_next_to_another_rename_and_a_completed_job(project: P
     project.write({"app": failing("data:/data"), "queue": worker, "saver": saver}, volumes={"data": {}})
     expect(project.refusal("--prune"), f"was rolled back to {project.name}-web")
     assert service_keys(project) == {"web", "queue", "saver"}
+
+
+def test_two_renames_are_rolled_back_if_the_steps_of_both_fail(project: Project, directory: Path) -> None:
+    def services(names: list[str], **options: object) -> dict:
+        return {name: service(f"{directory}/{number}:/data", **options) for number, name in enumerate(names)}
+
+    for number in "01":
+        (directory / number).mkdir()
+    project.write(services(["web", "worker"]))
+    project.apply()
+    project.write(services(["app", "queue"], pre_start=[{"command": ["false"]}]))
+    expect(project.refusal("--prune"), "the rename was rolled back")
+    assert service_keys(project) == {"web", "worker"}

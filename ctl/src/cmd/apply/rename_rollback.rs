@@ -266,6 +266,17 @@ fn warn_about_dependents(undone: &[Rename<'_>], planned: &[PlannedService], prog
             print_stderr(&format!("warning: {} depends on {name}, which the rollback has removed", service.name));
         }
     }
+    let is_new = |name: &&String| {
+        !gone.contains(*name) && planned.iter().any(|it| it.name == **name && it.effect == Effect::Created)
+    };
+    for Rename { old, heirs, .. } in undone {
+        for name in heirs.iter().flat_map(|heir| heir.dependencies()).filter(is_new) {
+            print_stderr(&format!(
+                "warning: {name} stays; if it was renamed too, {} still uses its old name",
+                old.spec.name
+            ));
+        }
+    }
 }
 
 async fn roll_back(

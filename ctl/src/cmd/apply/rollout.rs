@@ -92,7 +92,10 @@ pub(super) async fn roll_out(
             match wait_for_conditions(context, &steps_of(&ready, planned), flags, progress).await {
                 Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
                 Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags, progress).await,
-                failed => failed,
+                failed => {
+                    judge_heirs(context, &ready, planned, index, flags, progress).await;
+                    failed
+                }
             }
         };
         if !waiting.is_empty() && !matches!(result, Ok(WaitOutcome::Reached)) {
@@ -108,6 +111,35 @@ pub(super) async fn roll_out(
         }
     }
     judge_unchanged(context, planned, &mut met, flags, progress).await.map(|()| true)
+}
+
+/// After a failed step, waits for the other new services if they may have replaced old ones, which return only after a verdict.
+async fn judge_heirs(
+    context: &CommandContext,
+    changed: &[PlannedService],
+    planned: &[PlannedService],
+    index: u64,
+    flags: &ConvergeFlags,
+    progress: &mut Progress,
+) {
+    if progress.failed.is_empty()
+        || !planned.iter().any(|it| it.effect == Effect::Removed && progress.applied.contains(&it.name))
+    {
+        return;
+    }
+    let is_step = |service: &PlannedService| planned.iter().any(|owner| owner.after.contains(&service.name));
+    for new in changed.iter().filter(|it| it.effect == Effect::Created && !is_step(it)) {
+        if progress.is_interrupted || new.after.iter().any(|step| progress.failed.contains(step)) {
+            continue;
+        }
+        let result = match wait_for_conditions(context, &steps_of([new], planned), flags, progress).await {
+            Ok(WaitOutcome::Reached) => wait_for_all(context, &[new], Some(index), flags, progress).await,
+            other => other,
+        };
+        if let Err(failure) = result {
+            print_stderr(&failure.to_string());
+        }
+    }
 }
 
 /// Waits for the services that this command has not changed, and for their conditions.
