@@ -68,10 +68,9 @@ pub(super) async fn run(
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
         if let Some(lack) = missing_part(&backup, &staged.dir).await? {
-            if is_load || order.overwrites {
-                return Err(Error::permanent(format!(
-                    "{lack}; --backup ID restores another, and restic itself what is left"
-                )));
+            if is_load || (order.overwrites && restore.snapshot.is_empty()) {
+                let which = if is_load { "another one" } else { "this one anyway, or another" };
+                return Err(Error::permanent(format!("{lack}; --backup ID restores {which}")));
             }
             job.warn(&lack);
         }
