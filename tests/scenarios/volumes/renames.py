@@ -7,7 +7,14 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import expect, run
-from support.projects import IDLE, Project, project_cluster, service, writer, writers_in_turn
+from support.projects import (
+    IDLE,
+    Project,
+    project_cluster,
+    service,
+    writer,
+    writers_in_turn,
+)
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
@@ -247,10 +254,10 @@ def test_a_service_returns_next_to_another_rename_and_a_completed_job(project: P
 
 def test_two_renames_are_rolled_back_if_the_steps_of_both_fail(project: Project, directory: Path) -> None:
     def services(names: list[str], **options: object) -> dict:
-        return {name: service(f"{directory}/{number}:/data", **options) for number, name in enumerate(names)}
+        return {name: service(f"{directory}/nodes/{number}:/data", **options) for number, name in enumerate(names)}
 
     for number in "01":
-        (directory / number).mkdir()
+        (directory / "nodes" / number).mkdir(parents=True)
     project.write(services(["web", "worker"]))
     project.apply()
     project.write(services(["app", "queue"], pre_start=[{"command": ["false"]}]))
