@@ -253,8 +253,8 @@ def test_a_service_returns_next_to_another_rename_and_a_completed_job(project: P
 
 
 def test_two_renames_are_rolled_back_if_the_steps_of_both_fail(project: Project, directory: Path) -> None:
-    def services(names: list[str], **options: object) -> dict:
-        return {name: service(f"{directory}/nodes/{number}:/data", **options) for number, name in enumerate(names)}
+    def services(names: list[str], **options: object) -> dict[str, object]:
+        return {name: service(f"{directory}/nodes/{number}:/data") | options for number, name in enumerate(names)}
 
     for number in "01":
         (directory / "nodes" / number).mkdir(parents=True)
