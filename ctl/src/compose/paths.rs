@@ -97,9 +97,7 @@ fn classify_inner(
     let is_written = uses.iter().any(|one| is_writer(one));
     let part = Kind::Part { volume: volume.clone(), subpath: subpath.to_owned(), is_data: is_written };
     let has_outer_volume = target.data.contains(volume);
-    // A directory that git ignores as a whole fills its new volumes with all files.
-    let is_first_fill = !has_outer_volume && is_written && ignored.has_directory(&outer.path);
-    let has_files = archive::has_files(path, (!is_first_fill).then_some(ignored));
+    let has_files = archive::has_files(path, Some(ignored));
     let warn_unshared =
         |remedy: &str| field.warn(format!("does not show what services write into {}; {remedy}", outer.relative));
 
@@ -139,7 +137,7 @@ fn classify_inner(
     if target.has_subpaths && !is_whole_project {
         if is_written && !has_outer_volume && !has_files && archive::has_files(path, None) {
             field.warn(format!(
-                "starts empty, since git ignores the files in {relative}; `x-goat.send_ignored` sends them"
+                "starts empty, since git ignores the files in {relative}; `goatctl volume import {volume} {} --force` brings them", outer.relative
             ));
         }
         return Some(part);

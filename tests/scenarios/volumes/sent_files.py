@@ -448,10 +448,13 @@ def test_the_data_of_an_earlier_first_fill_gets_no_files_of_a_later_one(project:
 
 
 @pytest.mark.requires("git")
-def test_an_ignored_directory_fills_an_inner_mount(project: Project) -> None:
+def test_an_inner_mount_of_an_ignored_directory_names_the_import_that_fills_it(project: Project) -> None:
     project.define(web=service("./data:/data"), db=service("./data/db:/db"))
     write_ignored_data(project, "db/rows")
-    project.apply()
+    output = project.apply()
+    (volume,) = (row["name"] for row in project.cluster.read("volume", "ls"))
+    expect(output, "starts empty", f"volume import {volume} data --force")
+    project.cluster.goatctl("volume", "import", volume, project.directory / "data", "--force", "--monitor", "0")
     assert project.inside("db", "cat /db/rows") == project.inside("web", "cat /data/db/rows") == "first"
     expect(project.apply(), "nothing to do")
 
