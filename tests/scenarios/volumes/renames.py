@@ -226,6 +226,8 @@ def test_a_failed_rename_leaves_the_earlier_backup_settings(cluster: Cluster, pr
     expect(project.refusal("--prune"), "exit code 1")
     write("db", service("data:/data"))
     assert "~ backups" not in project.apply("--prune", "--dry-run")
+    project.write({"pg": service("data:/data")}, volumes={"data": {}})
+    expect(project.apply("--prune", "--dry-run"), f"run in {project.name}-db, which is not in the file")
 
 
 @pytest.mark.requires("git")

@@ -45,6 +45,9 @@ impl BackupChanges {
             }
         }
         for (name, settings) in &stored {
+            if !stack.backups.contains_key(name) {
+                warn_about_absent_service(stack, name, &settings.dump_service);
+            }
             if settings.stack == stack.name
                 && !stack.backups.contains_key(name)
                 && mounting(stack, name).next().is_some()
@@ -219,4 +222,15 @@ async fn check(
     // A manager refuses settings whose secrets do not exist yet. It can still check that this client may set them.
     let checked = (!secrets_of(wanted).any(|name| is_planned(name))).then(|| wanted.clone());
     backup::set(&context.client, volume, checked, true).await
+}
+
+/// Settings that a command has stored do not follow the rename of their service.
+fn warn_about_absent_service(stack: &Stack, volume: &str, service: &str) {
+    let mut names = stack.services.iter().map(|it| &it.spec.name).chain(&stack.inactive);
+    let is_absent = service.starts_with(&format!("{}-", stack.name)) && !names.any(|name| name == service);
+    if is_absent && mounting(stack, volume).next().is_some() {
+        print_stderr(&format!(
+            "warning: the dumps of {volume} run in {service}, which is not in the file; set them up again with another --service"
+        ));
+    }
 }
