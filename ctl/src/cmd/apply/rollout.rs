@@ -25,7 +25,7 @@ pub(super) const ATTEMPTS: usize = 5;
 /// A service, and the state that another one needs it to have.
 type Condition<'a> = (&'a PlannedService, DependencyCondition);
 
-/// What a command has changed and seen so far, by the names of the services.
+/// The changes that a command has made and seen so far, by the names of the services.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub applied: BTreeSet<String>,
