@@ -16,3 +16,8 @@ pub fn ask(question: &str) -> Result<String, Failure> {
     read.map_err(|error| Failure::failed(format!("cannot read the answer: {error}")))?;
     Ok(line.trim().to_lowercase())
 }
+
+/// Asks for yes or no. Any other answer means no.
+pub fn agrees(question: &str) -> Result<bool, Failure> {
+    Ok(matches!(ask(&format!("{question} [y/N]"))?.as_str(), "y" | "yes"))
+}

@@ -227,10 +227,10 @@ fn confirm(changes: usize) -> Result<(), Failure> {
         let hint = "use --yes to apply the changes without confirmation";
         return Err(Failure::usage("nothing was changed: no terminal to ask for confirmation").with_hint(hint));
     }
-    match confirmation::ask(&format!("Change {changes} services? [y/N]"))?.as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed("nothing was changed: not confirmed")),
+    if confirmation::agrees(&format!("Change {changes} services?"))? {
+        return Ok(());
     }
+    Err(Failure::failed("nothing was changed: not confirmed"))
 }
 
 pub(super) fn wire_change(change: Change) -> ServiceChange {

@@ -85,7 +85,7 @@ fn confirm_loss(spare: &Volume) -> Result<(), Failure> {
         return Ok(());
     }
     print_stderr(&format!("warning: the copy on {node} may have data that {name} lacks"));
-    if !confirmation::can_ask() || matches!(confirmation::ask("Delete it? [y/N]")?.as_str(), "y" | "yes") {
+    if !confirmation::can_ask() || confirmation::agrees("Delete it?")? {
         return Ok(());
     }
     Err(Failure::failed("nothing was deleted: not confirmed")

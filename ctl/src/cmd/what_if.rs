@@ -190,7 +190,7 @@ impl Preview {
         Ok(Self(if is_wanted { Some(client.what_if(change).await?) } else { ask_briefly(client, change).await }))
     }
 
-    fn placements(&self) -> impl Iterator<Item = &Placement> {
+    pub fn placements(&self) -> impl Iterator<Item = &Placement> {
         self.0.iter().flat_map(|reply| &reply.placements)
     }
 

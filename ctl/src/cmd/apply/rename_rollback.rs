@@ -236,15 +236,14 @@ async fn check_placement(
     planned: &[PlannedService],
     additions: &Additions,
 ) -> Result<(), Failure> {
-    let preview = check::check(&context.client, planned, &additions.networks, &additions.files, true).await?.to_json();
+    let preview = check::check(&context.client, planned, &additions.networks, &additions.files, true).await?;
     // A preview need not complete steps, so it can only judge what waits for none.
     for new in planned.iter().filter(|new| new.after.is_empty()) {
         let Some(rename) = renames.iter().find(|rename| rename.in_the_way.contains(&new.name)) else { continue };
-        let mut placements = preview["placements"].as_array().into_iter().flatten();
-        let Some(placement) = placements.find(|it| it["service"] == new.name) else { continue };
-        let reason = placement["reason"].as_str().unwrap_or_default();
+        let Some(placement) = preview.placements().find(|it| it.service == new.name) else { continue };
+        let reason = &placement.reason;
         // Only a node knows for sure whether it has an image or a path.
-        if reason.starts_with(NO_NODE_FITS) && placement["nodes"].as_object().is_some_and(serde_json::Map::is_empty) {
+        if reason.starts_with(NO_NODE_FITS) && placement.nodes.is_empty() {
             let old = &rename.old.spec.name;
             let message = format!("nothing was changed, since {} cannot run in place of {old}: {reason}", new.name);
             let hint = format!("correct the file, or make a node available; --force removes {old} anyway");

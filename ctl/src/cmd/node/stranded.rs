@@ -72,13 +72,10 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
              to keep it, first fill a named volume with `goatctl cp` and `goatctl volume import`, and mount it there"
         ));
     }
-    if discarded.is_empty() || force || !confirmation::can_ask() {
+    if discarded.is_empty() || force || !confirmation::can_ask() || confirmation::agrees("Discard this data?")? {
         return Ok(());
     }
-    match confirmation::ask("Discard this data? [y/N]")?.as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::failed(format!("{node} was not drained: not confirmed"))),
-    }
+    Err(Failure::failed(format!("{node} was not drained: not confirmed")))
 }
 
 /// Returns the names of services, each with a path.
