@@ -210,8 +210,12 @@ class Cluster:
 
     def in_switch(self) -> list[object]:
         """Returns the beginning of a command that reaches the published ports of all daemons. wN has the address 192.0.2.N."""
+        return self.in_namespace("switch")
+
+    def in_namespace(self, name: str) -> list[object]:
+        """Returns the beginning of a command in the network of the switch, or of a daemon such as d1."""
         subnet = json.loads((self.directory / "cluster.json").read_text())["subnet"]
-        return ["ip", "netns", "exec", f"goat-{subnet}-switch"]
+        return ["ip", "netns", "exec", f"goat-{subnet}-{name}"]
 
 
 @contextlib.contextmanager

@@ -16,6 +16,7 @@
 pub(crate) mod diagnostics;
 pub mod dns;
 pub mod duty;
+mod former_nodes;
 pub(crate) mod kernel;
 pub(crate) mod machine;
 mod metrics;

@@ -13,6 +13,7 @@
 //! | [`Duty::save_changes`] | `table`, `liveness` | | the table's file |
 //! | [`Duty::keep_machine`], then [`Duty::keep_kernel`] | `view` | `kernel` | interfaces, routes, rules |
 //! | [`Duty::keep_docker`] | `kernel` | `docker` | Docker's networks |
+//! | [`FormerNodes::run`] | the status | | removes the networks of this machine's former nodes |
 //! | [`dns::serve_all`] | `view`, `kernel` | `names` | DNS sockets |
 //! | [`Duty::keep_peers`] | `view` | `own_node` | runs the loops of the next three rows |
 //! | [`peers::watch_all`] | `view` | the peers in `liveness` | |
@@ -31,12 +32,14 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, OptionFuture};
 use goat_core::endpoints::EndpointTable;
+use goat_core::model::ClusterId;
 use goat_system::task_set::TaskSet;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::dns::standby::StandbySupervisor;
+use super::former_nodes::FormerNodes;
 use super::kernel::wireguard::KeyPair;
 use super::kernel::{Kernel, move_flows};
 use super::peers::{self, proxy, server, tunnels};
@@ -228,9 +231,9 @@ impl Duty {
             wait_for(&self.networks.view, |view| !view.networks.is_empty()).await;
             status.send_modify(|status| status.is_unused = false);
         }
-        let (host, naming) = loop {
+        let (host, cluster) = loop {
             match (Host::of_daemon(&self.socket).await, self.identity.cluster_id()) {
-                (Ok(host), Some(cluster)) => break (host, Naming::new(cluster, self.identity.node_id())),
+                (Ok(host), Some(cluster)) => break (host, cluster),
                 (Err(error), _) if error.kind() == ErrorKind::PermissionDenied => {
                     let problem =
                         format!("the Docker daemon's network cannot be entered ({error}); run the agent as root");
@@ -241,11 +244,14 @@ impl Duty {
             }
             sleep(AUDIT_INTERVAL).await;
         };
+        let node = self.identity.node_id();
+        let naming = Naming::new(cluster, node);
+        let former_nodes = FormerNodes { host: &host, socket: &self.socket, cluster, node }.run(&self.networks).boxed();
         let kernel = self.keep_kernel(&host, &naming).boxed();
         let names = dns::serve_all(&self.networks, &host, self.standby.inherit_sockets()).boxed();
-        let docker = self.keep_docker().boxed();
+        let docker = self.keep_docker(cluster).boxed();
         let standby = self.standby.run(&host, &self.networks).boxed();
-        tokio::join!(kernel, names, standby, docker, move_flows(&self.networks, &host).boxed());
+        tokio::join!(kernel, names, standby, docker, former_nodes, move_flows(&self.networks, &host).boxed());
     }
 
     async fn keep_kernel(&self, host: &Host, naming: &Naming) {
@@ -285,8 +291,9 @@ impl Duty {
         }
     }
 
-    async fn keep_docker(&self) {
-        let (docker, status) = (DockerNetworks::new(self.identity.node_id(), &self.socket), &self.networks.docker);
+    async fn keep_docker(&self, cluster: ClusterId) {
+        let (docker, status) =
+            (DockerNetworks::new(cluster, self.identity.node_id(), &self.socket), &self.networks.docker);
         loop {
             let wanted = self.networks.kernel.borrow().bridges.clone();
             if let Some(wanted) = &wanted {

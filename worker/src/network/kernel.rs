@@ -23,11 +23,11 @@ use super::plan::rules::{Family, Machine, Ruleset};
 use super::plan::view::{LocalNetwork, Naming, View};
 use super::{Progress, machine};
 use crate::runtime::host::Host;
-use error::Error;
 use firewall::{Fingerprints, Firewall};
 use ipv6::Ipv6;
 use wireguard::{KeyPair, WireGuard};
 
+pub(super) use error::Error;
 pub(super) use flows::move_flows;
 
 /// The state after a successful pass.

@@ -123,6 +123,13 @@ impl Observed {
             !route.dev.starts_with(&naming.prefix) && route.destination().is_some_and(is_hit)
         };
         let Record { dst, dev, .. } = self.routes.iter().find(collides)?;
+        if Naming::is_interface_of_agent(dev) {
+            return Some(format!(
+                "the subnet {subnet} of the network {name} overlaps {dev}, which belongs to another worker on this machine; \
+                 if this one has replaced it, run `goatctl node rm --force` for it, or, if it was in another cluster, remove \
+                 its Docker containers and networks, and reboot"
+            ));
+        }
         Some(format!(
             "the subnet {subnet} of the network {name} overlaps this machine's route {dst} on {dev}; create it with another --subnet"
         ))

@@ -13,6 +13,8 @@ use crate::runtime::docker::networks::network_name;
 
 /// The beginning of the names of the interfaces of all agents.
 pub(crate) const INTERFACE_PREFIX: &str = "gt";
+/// The beginning of the names of the tables of all agents. The node's id follows.
+pub(crate) const TABLE_PREFIX: &str = "goat_";
 
 /// The networks in which this node has a slice.
 #[derive(Debug, Clone, Default)]
@@ -276,7 +278,13 @@ impl Naming {
     pub fn new(cluster: ClusterId, node: NodeId) -> Self {
         let id = node.to_string();
         let prefix = format!("{INTERFACE_PREFIX}{}", &id[id.len() - 4..]);
-        Self { prefix, table: format!("goat_{node}"), vni: (cluster.bits() % 0xff_ffff) as u32 + 1 }
+        Self { prefix, table: format!("{TABLE_PREFIX}{node}"), vni: (cluster.bits() % 0xff_ffff) as u32 + 1 }
+    }
+
+    /// Whether the name has the form of a tunnel or a bridge of any agent.
+    pub fn is_interface_of_agent(name: &str) -> bool {
+        let kind = name.strip_prefix(INTERFACE_PREFIX).and_then(|rest| rest.get(4..));
+        kind.is_some_and(|kind| kind == "v" || kind == "w" || (kind.starts_with('b') && kind.len() == 9))
     }
 
     pub fn tunnel(&self) -> String {

@@ -10,9 +10,9 @@ use bollard::models::{
 };
 use bollard::{Docker, query_parameters as query};
 use goat_core::model::network::{INGRESS, TaskAddress};
-use goat_core::model::{Network, NodeId};
+use goat_core::model::{ClusterId, Network, NodeId};
 
-use super::container::labels;
+use super::container::{foreign, labels};
 use super::daemon::api_version::NegotiatedVersion;
 use super::daemon::error::DockerError;
 use super::daemon::timeouts::{self, call_daemon, with_timeout};
@@ -59,7 +59,7 @@ impl Bridge {
     }
 
     /// With `has_nftables`, no rule of the agent can override Docker's, so Docker must not isolate the network.
-    fn request(&self, node: NodeId, has_nftables: bool) -> NetworkCreateRequest {
+    fn request(&self, cluster: ClusterId, node: NodeId, has_nftables: bool) -> NetworkCreateRequest {
         let mut options = vec![
             ("bridge.name", self.name.clone()),
             ("driver.mtu", self.mtu.to_string()),
@@ -74,6 +74,11 @@ impl Bridge {
             options.extend(modes.map(|mode| (mode, "nat-unprotected".to_owned())));
         }
         let options = options.into_iter().map(|(key, value)| (format!("com.docker.network.{key}"), value));
+        let labels = [
+            (labels::CLUSTER, cluster.to_string()),
+            (labels::NODE, node.to_string()),
+            (SETTINGS_LABEL, self.settings()),
+        ];
         NetworkCreateRequest {
             name: self.docker_name(node),
             enable_ipv6: Some(self.network.ipv6_subnet.is_some()),
@@ -81,7 +86,7 @@ impl Bridge {
             internal: Some(self.network.is_internal && !has_nftables),
             ipam: Some(Ipam { config: Some(self.addresses()), ..Ipam::default() }),
             options: Some(options.collect()),
-            labels: Some([(labels::NODE.into(), node.to_string()), (SETTINGS_LABEL.into(), self.settings())].into()),
+            labels: Some(labels.map(|(key, value)| (key.to_owned(), value)).into()),
             ..NetworkCreateRequest::default()
         }
     }
@@ -106,13 +111,32 @@ pub struct Reconciled {
 /// The Docker networks of one node.
 #[derive(Debug)]
 pub struct DockerNetworks {
+    cluster: ClusterId,
     node: NodeId,
     socket: String,
 }
 
 impl DockerNetworks {
-    pub fn new(node: NodeId, socket: &str) -> Self {
-        Self { node, socket: socket.into() }
+    pub fn new(cluster: ClusterId, node: NodeId, socket: &str) -> Self {
+        Self { cluster, node, socket: socket.into() }
+    }
+
+    /// Returns the nodes of the cluster that have networks in the daemon. Up to format 13, networks did not name their cluster.
+    pub async fn nodes_of_cluster(&self) -> Result<BTreeSet<NodeId>, Error> {
+        let (_, listed) = self.list_with_label(labels::cluster_filter(self.cluster)).await?;
+        Ok(listed.iter().filter_map(|found| labels::read_node(found.labels.as_ref()?)).collect())
+    }
+
+    /// Whether the node has an agent on this machine, or a running container in one of its networks.
+    pub async fn are_in_use(&self) -> Result<bool, Error> {
+        let (client, present) = self.list().await?;
+        for (id, _) in present {
+            let inspection = client.inspect_network(&id, None::<query::InspectNetworkOptions>);
+            if call_daemon(timeouts::INSPECT, inspection).await?.containers.is_some_and(|all| !all.is_empty()) {
+                return Ok(true);
+            }
+        }
+        Ok(foreign::is_attended(self.node).await)
     }
 
     /// Creates and removes networks. Fails only if the daemon does not answer.
@@ -136,7 +160,7 @@ impl DockerNetworks {
             } else if is_taken(&client, &bridge.docker_name(self.node)).await? {
                 Some("the daemon has another network with this name; remove that one".to_owned())
             } else {
-                let request = bridge.request(self.node, has_nftables(&client).await?);
+                let request = bridge.request(self.cluster, self.node, has_nftables(&client).await?);
                 refusal(with_timeout(timeouts::REMOVE, client.create_network(request)).await)?
             };
             match refused {
@@ -149,11 +173,17 @@ impl DockerNetworks {
 
     /// Returns a client, and the id and the settings of each network of this node.
     async fn list(&self) -> Result<(Docker, Vec<(String, String)>), Error> {
+        let (client, listed) = self.list_with_label(labels::node_filter(self.node)).await?;
+        let present = listed.into_iter().filter_map(|found| Some((found.id?, found.labels?.remove(SETTINGS_LABEL)?)));
+        Ok((client, present.collect()))
+    }
+
+    async fn list_with_label(&self, filter: String) -> Result<(Docker, Vec<bollard::models::Network>), Error> {
         let client = NegotiatedVersion::default().client(&self.socket)?;
-        let filters = HashMap::from([("label", vec![labels::node_filter(self.node)])]);
+        let filters = HashMap::from([("label", vec![filter])]);
         let options = query::ListNetworksOptionsBuilder::default().filters(&filters).build();
-        let listed = call_daemon(timeouts::LIST, client.list_networks(Some(options))).await?.into_iter();
-        Ok((client, listed.filter_map(|found| Some((found.id?, found.labels?.remove(SETTINGS_LABEL)?))).collect()))
+        let listed = call_daemon(timeouts::LIST, client.list_networks(Some(options))).await?;
+        Ok((client, listed))
     }
 }
 

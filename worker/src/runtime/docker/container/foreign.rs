@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::ClusterId;
+use goat_core::model::{ClusterId, NodeId};
 
 use super::labels;
 use crate::persistence::identity;
@@ -24,14 +24,23 @@ pub(crate) async fn list_foreign(runtime: &DockerRuntime, cluster: ClusterId) ->
     });
     let mut foreign: Vec<_> = foreign.collect();
     if !foreign.is_empty() {
-        let scan = tokio::task::spawn_blocking(|| VisibleProcesses::scan(Path::new("/proc"))).await;
-        let processes = scan.expect("scanning does not panic and is not aborted");
+        let processes = visible_processes().await;
         foreign.retain(|container| !processes.attended_nodes.contains(&container.node.to_string()));
         for container in &mut foreign {
             container.is_unattended = processes.containers.contains(&container.container_id);
         }
     }
     Ok(foreign)
+}
+
+/// Whether the agent of a node may be running on this machine.
+pub(crate) async fn is_attended(node: NodeId) -> bool {
+    visible_processes().await.attended_nodes.contains(&node.to_string())
+}
+
+async fn visible_processes() -> VisibleProcesses {
+    let scan = tokio::task::spawn_blocking(|| VisibleProcesses::scan(Path::new("/proc"))).await;
+    scan.expect("scanning does not panic and is not aborted")
 }
 
 /// The nodes and containers that have processes which this worker can see.
