@@ -39,7 +39,9 @@ pub async fn rm(
         [volume] => {
             if let Some(home) = home.filter(|_| volume.is_spare && !forget && !force) {
                 check_is_not_last(context, volume, &home).await?;
-                confirm_loss(volume)?;
+            }
+            if volume.is_diverged && !forget {
+                confirm_loss(volume, force)?;
             }
             remove(context, volume, forget, &spares).await
         }
@@ -79,13 +81,10 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
 }
 
 /// Warns of a copy with data of its own, and asks on a terminal. A script deletes it as it always has.
-fn confirm_loss(spare: &Volume) -> Result<(), Failure> {
+fn confirm_loss(spare: &Volume, force: bool) -> Result<(), Failure> {
     let Volume { name, node, .. } = spare;
-    if !spare.is_diverged {
-        return Ok(());
-    }
-    print_stderr(&format!("warning: the copy on {node} may have data that {name} lacks"));
-    if !confirmation::can_ask() || confirmation::agrees("Delete it?")? {
+    print_stderr(&format!("warning: the copy on {node} may have data that no other copy of {name} has"));
+    if force || !confirmation::can_ask() || confirmation::agrees("Delete it?")? {
         return Ok(());
     }
     Err(Failure::failed("nothing was deleted: not confirmed")
@@ -96,6 +95,7 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     let mut volumes = context.client.list_volumes().await?;
     volumes.retain(|volume| volume.services.is_empty());
     rollback_data::keep_needed(&context.client, &mut volumes).await?;
+    keep_set_aside(&mut volumes);
     if !force {
         print_stderr("nothing was deleted; --force deletes these volumes with their data");
         return print(context, &volumes).await;
@@ -111,6 +111,19 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
         Ok(())
     } else {
         Err(Failure::failed(format!("{left} of {} volumes were not deleted", volumes.len())))
+    }
+}
+
+/// Takes the copies with data of their own out of a list of unused volumes, and names them.
+fn keep_set_aside(unused: &mut Vec<Volume>) {
+    let set_aside: Vec<Volume> = unused.extract_if(.., |volume| volume.is_diverged).collect();
+    for Volume { name, node, .. } in set_aside {
+        print_stderr(&format!(
+            "note: {name} stays, since its copy on {node} was set aside and may have newer data; \
+             `goatctl volume rm {name} --node {node}` deletes that copy"
+        ));
+        // Without the copy in use, the next task would start with the one that was set aside.
+        unused.retain(|other| other.name != name || other.is_spare);
     }
 }
 

@@ -84,6 +84,15 @@ def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluste
     cluster.repair()
     wait_until("the node has reported its copy", lambda: has_copy(cluster, target))
     expect(cluster.goatctl("status"), f"{target} has an unused copy of data")
+    home = cluster.node_of("data")
+    cluster.remove_services()
+    pruned = cluster.attempt("volume", "prune", "--force")
+    expect(pruned.stderr, f"data stays, since its copy on {target} was set aside")
+    assert pruned.returncode == 0
+    assert has_copy(cluster, target)
+    assert cluster.node_of("data") == home
+    expect(cluster.attempt("volume", "rm", "data", "--node", target, "--force").stderr, "no other copy of data has")
+    assert not has_copy(cluster, target)
 
 
 def test_a_copy_that_was_given_up_returns_before_an_older_one(cluster: Cluster) -> None:
