@@ -34,7 +34,6 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::exit::{Exit, Failure};
 use connect::{Attempts, NEXT_MANAGER_AFTER, open_channel};
 use credentials::load_credentials;
-use retry::retry_reason;
 
 pub use goat_proto::v1::access_client::AccessClient;
 pub use goat_proto::v1::files_client::FilesClient;
@@ -48,7 +47,7 @@ pub use goat_proto::v1::task_operations_client::TaskOperationsClient;
 pub use goat_proto::v1::transfers_client::TransfersClient;
 pub use goat_proto::v1::webhooks_client::WebhooksClient;
 pub use operations::UPLOAD_PART_BYTES;
-pub use retry::is_connection_lost;
+pub use retry::{is_connection_lost, retry_reason};
 
 /// Timeout of the last read of a command that the user has interrupted.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);

@@ -265,3 +265,14 @@ def test_two_renames_are_rolled_back_if_the_steps_of_both_fail(project: Project,
     project.write(services(["app", "queue"], pre_start=[{"command": ["false"]}]))
     expect(project.refusal("--prune"), "the rename was rolled back")
     assert service_keys(project) == {"web", "worker"}
+
+
+def test_a_deployer_is_warned_of_a_rename_that_it_cannot_take_back(cluster: Cluster, project: Project) -> None:
+    deployer = cluster.issue_client(project.name, "--role", "deployer", "--stack", project.name)
+    cluster.goatctl("secret", "create", "licence", "-", stdin="key")
+    project.write({"web": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    cluster.goatctl("service", "update", f"{project.name}-web", "--secret-add", "licence", "--monitor", "0")
+    project.write({"app": failing("data:/data")}, volumes={"data": {}})
+    expect(cluster.refusal(*deployer, *project.words("--prune")), "could not return", "licence", "has failed, too")
+    assert "app" in service_keys(project)

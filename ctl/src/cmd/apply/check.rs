@@ -4,11 +4,11 @@ use goat_core::state::command::{MAX_REQUEST_ITEMS_BYTES, split_into_parts};
 use goat_proto::convert::WireEnum;
 use goat_proto::known_fields::declare;
 use goat_proto::v1::{CheckStackRequest, CreateNetworkRequest, PlannedFile, WhatIfRequest};
-use tonic::Code;
 use tonic::transport::Channel;
+use tonic::{Code, Request, Response};
 
 use super::versions::NewFile;
-use crate::client::{Client, StacksClient};
+use crate::client::{Client, StacksClient, retry_reason};
 use crate::cmd::restore::wire_change;
 use crate::cmd::what_if::Preview;
 use crate::compose::plan::PlannedService;
@@ -44,4 +44,19 @@ pub async fn check(
         return Ok(Preview::default());
     }
     Preview::of(client, WhatIfRequest { stack, ..WhatIfRequest::default() }, false).await
+}
+
+/// Returns why this client has no right to make the changes; `None` if it has. Other refusals do not count.
+pub async fn find_denial(client: &Client, planned: &[PlannedService]) -> Result<Option<String>, Failure> {
+    let changes = planned.iter().filter_map(|service| service.change.clone()).map(wire_change).collect();
+    let request = CheckStackRequest { changes, ..CheckStackRequest::default() };
+    let call = async |stacks: &mut StacksClient<Channel>, request: Request<CheckStackRequest>| match stacks
+        .check_stack(declare(request))
+        .await
+    {
+        Err(status) if status.code() == Code::PermissionDenied => Ok(Response::new(Some(status.message().to_owned()))),
+        Err(status) if retry_reason(&status).is_some() => Err(status),
+        _ => Ok(Response::new(None)),
+    };
+    client.unary(request, call).await
 }

@@ -17,6 +17,7 @@ use super::rollout::{ATTEMPTS, Progress, roll_out};
 use super::{Additions, check};
 use crate::cli::ApplyArgs;
 use crate::cmd::changed_mounts::is_writing;
+use crate::cmd::confirmation;
 use crate::cmd::restore::current_services;
 use crate::cmd::second_writers::Rivals;
 use crate::command_context::CommandContext;
@@ -69,13 +70,14 @@ impl<'a> Rename<'a> {
 
     /// Whether an heir has failed, and no other one may be running.
     fn has_failed(&self, failed: &BTreeSet<String>, progress: &Progress) -> bool {
-        let is_lost = |heir: &PlannedService| {
-            let may_fail = heir.new_spec().is_some_and(|spec| spec.update.failure_action == FailureAction::Continue);
-            failed.contains(&heir.name) && !may_fail
-        };
+        let is_lost = |heir: &PlannedService| failed.contains(&heir.name) && !may_fail(heir);
         self.heirs.iter().copied().any(is_lost)
             && self.heirs.iter().all(|heir| is_lost(heir) || !progress.applied.contains(&heir.name))
     }
+}
+
+fn may_fail(heir: &PlannedService) -> bool {
+    heir.new_spec().is_some_and(|spec| spec.update.failure_action == FailureAction::Continue)
 }
 
 /// Whether `owner` waits for a service to complete, as for a step or a migration.
@@ -140,7 +142,7 @@ pub(super) struct Renames<'a> {
 }
 
 impl<'a> Renames<'a> {
-    /// Fails if an heir fits nowhere. Warns if the command will not stay to see them fail.
+    /// Fails if an heir fits nowhere. Warns if the command will not stay to see them fail, or an old service could not return.
     pub(super) async fn find(
         context: &CommandContext,
         planned: &'a [PlannedService],
@@ -171,6 +173,9 @@ impl<'a> Renames<'a> {
                 "warning: with --detach, the removal of {names} is not rolled back if a new service fails"
             ));
             found.clear();
+        }
+        for rename in found.iter().filter(|rename| !rename.heirs.iter().copied().all(may_fail)) {
+            check_right_to_return(context, rename.old, args).await?;
         }
         Ok(Self { found, planned, before })
     }
@@ -253,6 +258,25 @@ async fn check_placement(
     Ok(())
 }
 
+/// Warns if the client could not create a service again, and asks on a terminal. A deployer may keep what an admin has added,
+/// but not give it to a new service.
+async fn check_right_to_return(
+    context: &CommandContext,
+    old: &CurrentService,
+    args: &ApplyArgs,
+) -> Result<(), Failure> {
+    // The name is still taken in this trial, but the managers check rights first.
+    let creation = PlannedService::creation(ServiceId::from_bits(rand::random()), old.spec.clone());
+    let trial = [PlannedService::removal(old), creation];
+    let Some(denial) = check::find_denial(&context.client, &trial).await? else { return Ok(()) };
+    let name = &old.spec.name;
+    print_stderr(&format!("warning: {name} could not return if its rename fails: {denial}"));
+    if args.force || args.dry_run || !confirmation::can_ask() || confirmation::agrees("Rename it anyway?")? {
+        return Ok(());
+    }
+    Err(Failure::failed("nothing was changed: not confirmed").with_hint("let an admin apply the file"))
+}
+
 fn old_names(renames: &[Rename<'_>]) -> String {
     list(renames.iter().map(|rename| &rename.old.spec.name))
 }
@@ -294,6 +318,11 @@ async fn roll_back(
         let mut creations = Vec::new();
         for rename in renames {
             creations.push(plan_return(context, rename, before, &staying).await?);
+        }
+        for creation in &creations {
+            if let Some(denial) = check::find_denial(&context.client, std::slice::from_ref(creation)).await? {
+                return Err(Failure::failed(denial));
+            }
         }
         // They return only when the tasks of the new ones have ended.
         let removals: Vec<_> = going.iter().map(PlannedService::removal).collect();
