@@ -99,6 +99,20 @@ def test_restic_alone_restores_each_kind_of_backup(cluster: Cluster, receiver: R
     expect(cluster.refusal("secret", "rm", "password"), "data")
 
 
+def test_a_backup_names_the_data_that_it_leaves_out(shared_cluster: Cluster, directory: Path) -> None:
+    cluster = shared_cluster
+    cluster.repair()
+    mounts = ["--mount", "outer:/data", "--mount", "inner:/data/inner", "--mount", "unused:/data/unused"]
+    cluster.create_container_service("split", ":", *mounts)
+    (cluster.files("inner") / "table").write_text("rows")
+    (cluster.files("outer") / "pg_wal").symlink_to("/wal")
+    (cluster.files("outer") / "current").symlink_to("/data/release")
+    saved = cluster.attempt("volume", "backup", "outer", "--stop", *store_flags(directory / "store"), "--monitor", "0")
+    assert saved.returncode == 0, saved.stderr
+    cluster.goatctl("volume", "backup", "outer", "--forget")
+    expect(saved.stderr, 'leaves out the volume inner at "/data/inner", the target of the link "pg_wal" -> "/wal"; if')
+
+
 def test_a_file_sets_a_schedule(shared_cluster: Cluster, plan_of_shop: str) -> None:
     expect(plan_of_shop, "shop-db: runs on", "becomes worse", "shop-db stops")
     expect(shared_cluster.goatctl("volume", "backups"), "shop_data", "* * * * *")

@@ -1,5 +1,7 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
+mod omissions;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -55,6 +57,7 @@ pub(super) async fn run(
                 check_is_restorable(job, name).await?;
                 job.machine.check_no_foreign_writer(name).await?;
                 image_volumes::check(job.machine, order, name).await?;
+                warn_of_omissions(job, order, name).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
             if method == BackupMethod::Stop {
@@ -140,6 +143,15 @@ async fn check_is_restorable(job: &Job<'_>, name: &str) -> Result<(), Error> {
             path.to_string_lossy().escape_debug().to_string()
         ))),
         None => Ok(()),
+    }
+}
+
+/// A backup that may lack data is better than none, so this never fails.
+async fn warn_of_omissions(job: &Job<'_>, order: &TransferOrder, name: &str) {
+    match omissions::warning(job.machine, order, name).await {
+        Ok(None) => {}
+        Ok(Some(warning)) => job.warn(&warning),
+        Err(error) => job.warn(&format!("{name} could not be checked for data outside of it: {}", error.text)),
     }
 }
 

@@ -1,0 +1,189 @@
+//! Data that a program sees in its volume, and that a backup of the volume's files lacks: volumes that are mounted below it, and the
+//! targets of links. A target is a path of a container, so it is judged by its text, and never opened on the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use goat_core::model::text::truncated;
+use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
+use goat_proto::v1::TransferOrder;
+
+use crate::transfers::file_search;
+use crate::transfers::job::{Error, Machine, blocking};
+
+/// These limits leave room for the other warnings of the transfer.
+const MAX_NAMED: usize = 3;
+const MAX_ENTRY_BYTES: usize = 180;
+/// Directories whose files come from the image or the kernel, unless a volume is mounted there.
+const SYSTEM_PATHS: [&str; 10] =
+    ["/dev", "/etc", "/lib", "/lib64", "/proc", "/sys", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/share"];
+
+/// The names of a container's volumes, by their targets.
+type Mounts = BTreeMap<String, String>;
+
+/// Returns the warning about all that a backup of the volume leaves out. Needs the containers, so it runs before they stop.
+pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Option<String>, Error> {
+    let containers = Vec::from_iter(machine.volumes().users_of(name).await?.into_iter().map(|user| user.volumes));
+    let mut omitted = Vec::new();
+    for (target, volume) in nested_volumes(&containers, name) {
+        // `image_volumes` has found no data in this one.
+        let is_unused = is_anonymous_name(volume) && order.image_volumes.contains(target);
+        if !is_unused && may_have_files(machine, volume).await? {
+            omitted.push(format!("the volume {volume} at {target:?}"));
+        }
+    }
+    let (_, dir) = machine.volume(name).await?;
+    let own = name.to_owned();
+    omitted.extend(blocking(move || Ok(outward_links(&dir, &containers, &own)?)).await?);
+    Ok(describe(name, &omitted))
+}
+
+fn describe(name: &str, omitted: &[String]) -> Option<String> {
+    if omitted.is_empty() {
+        return None;
+    }
+    let named = omitted.iter().take(MAX_NAMED).map(|entry| truncated(entry.clone(), MAX_ENTRY_BYTES));
+    let list = Vec::from_iter(named).join(", ");
+    let more = if omitted.len() > MAX_NAMED { " and more" } else { "" };
+    Some(format!("the backup of {name} leaves out {list}{more}; if data is there, back it up too, or use --dump"))
+}
+
+fn targets_of<'a>(mounts: &'a Mounts, name: &'a str) -> impl Iterator<Item = &'a Path> {
+    mounts.iter().filter(move |(_, volume)| *volume == name).map(|(target, _)| Path::new(target))
+}
+
+/// Returns the targets and names of the other volumes that are mounted below this one.
+fn nested_volumes<'a>(containers: &'a [Mounts], name: &str) -> BTreeSet<(&'a String, &'a String)> {
+    let mut nested = BTreeSet::new();
+    for mounts in containers {
+        for (target, volume) in mounts {
+            if volume != name && targets_of(mounts, name).any(|own| Path::new(target).starts_with(own)) {
+                nested.insert((target, volume));
+            }
+        }
+    }
+    nested
+}
+
+async fn may_have_files(machine: &Machine, volume: &str) -> Result<bool, Error> {
+    // A volume that is mounted from a device has no directory to search.
+    let Some(dir) = machine.volumes().find_volume(volume).await?.and_then(|found| found.dir) else { return Ok(true) };
+    blocking(move || Ok(file_search::find(&dir, |entry| Ok(entry.file_type()?.is_file()))?.is_some())).await
+}
+
+/// Describes the links that may lead to data outside of the volume: at most one more than a warning names.
+fn outward_links(dir: &Path, containers: &[Mounts], name: &str) -> io::Result<BTreeSet<String>> {
+    let mut links = BTreeSet::new();
+    file_search::find(dir, |entry| {
+        if entry.file_type()?.is_symlink() {
+            let path = entry.path();
+            let target = path.read_link()?;
+            let link = path.strip_prefix(dir).unwrap_or(&path);
+            if may_lead_to_other_data(link, &target, containers, name) {
+                links.insert(format!("the target of the link {link:?} -> {target:?}"));
+            }
+        }
+        Ok(links.len() > MAX_NAMED)
+    })?;
+    Ok(links)
+}
+
+/// `link` is relative to the volume.
+fn may_lead_to_other_data(link: &Path, target: &Path, containers: &[Mounts], name: &str) -> bool {
+    let from_volume = normalized(&link.with_file_name("").join(target));
+    let stays_inside = from_volume.is_relative() && !from_volume.starts_with("..");
+    let is_socket = target.extension().is_some_and(|ending| ending == "sock" || ending == "socket");
+    if stays_inside || is_socket {
+        return false;
+    }
+    // Containers may mount the volume at different paths, and a link need only work in one of them.
+    let mut is_harmless = is_system_file(&from_volume);
+    for mounts in containers {
+        for own in targets_of(mounts, name) {
+            let path = normalized(&own.join(&from_volume));
+            // The deepest mount above a path is the last one in their order.
+            match mounts.iter().rfind(|(mounted_at, _)| path.starts_with(mounted_at)) {
+                Some((_, volume)) if volume == name => is_harmless = true,
+                Some((_, volume)) if !is_anonymous_name(volume) => return true,
+                Some(_) | None => is_harmless |= is_system_file(&path),
+            }
+        }
+    }
+    !is_harmless
+}
+
+/// Whether a path of a container is that of a program, a part of the system or a temporary file.
+fn is_system_file(path: &Path) -> bool {
+    let is_program = path.parent().is_some_and(|dir| dir.ends_with("bin") || dir.ends_with("sbin"));
+    is_program || SYSTEM_PATHS.iter().any(|dir| path.starts_with(dir)) || is_scratch_path(&path.to_string_lossy())
+}
+
+/// Removes `.` and `..`, except for each `..` at the beginning of a relative path.
+fn normalized(path: &Path) -> PathBuf {
+    let mut result = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir && (result.has_root() || result.file_name().is_some()) {
+            result.pop();
+        } else if part != Component::CurDir {
+            result.push(part);
+        }
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mounts(pairs: &[(&str, &str)]) -> Mounts {
+        pairs.iter().map(|&(target, volume)| (target.to_owned(), volume.to_owned())).collect()
+    }
+
+    #[test]
+    fn links_to_data_are_told_from_ordinary_ones() {
+        let containers = [mounts(&[("/srv/db", "db"), ("/usr/share/index", "index")]), mounts(&[("/source", "db")])];
+        for (link, target, is_reported) in [
+            ("pg_wal", "/wal", true),
+            ("pg_wal", "./../wal", true),
+            ("pg_wal", "/srv/db/../wal", true),
+            ("pg_tblspc/16384", "/srv/db2", true),
+            ("index", "/usr/share/index/0", true),
+            ("live/cert.pem", "../archive/cert1.pem", false),
+            ("current", "/srv/db/releases/2", false),
+            ("current", "../db/releases/2", false),
+            ("venv/bin/python", "/opt/conda/bin/python3", false),
+            ("mysql.sock", "/var/run/mysqld/mysqld.sock", false),
+            ("access.log", "/dev/stdout", false),
+            ("localtime", "../../../etc/localtime", false),
+            ("cache", "/tmp/cache", false),
+        ] {
+            let found = may_lead_to_other_data(Path::new(link), Path::new(target), &containers, "db");
+            assert_eq!(found, is_reported, "{link} -> {target}");
+        }
+    }
+
+    #[test]
+    fn links_are_named_while_no_container_runs() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (link, target) in [("pg_wal", "/wal"), ("python", "/usr/bin/python3"), ("lib64", "lib")] {
+            std::os::unix::fs::symlink(target, dir.path().join(link)).expect("created");
+        }
+        let links = Vec::from_iter(outward_links(dir.path(), &[], "db").expect("searched"));
+        assert_eq!(links, [r#"the target of the link "pg_wal" -> "/wal""#]);
+    }
+
+    #[test]
+    fn only_another_volume_below_this_one_is_nested() {
+        let own = mounts(&[
+            ("/a", "above"),
+            ("/a/db", "db"),
+            ("/a/db/again", "db"),
+            ("/a/db/wal", "wal"),
+            ("/a/db2", "next"),
+        ]);
+        let containers = [own.clone(), own];
+        let names = Vec::from_iter(nested_volumes(&containers, "db").into_iter().map(|(_, name)| name.as_str()));
+        assert_eq!(names, ["wal"]);
+    }
+}
