@@ -6,6 +6,7 @@ mod host;
 mod networks;
 mod restores;
 mod secrets;
+mod sent_files;
 mod stacks;
 mod users;
 mod volumes;
@@ -18,6 +19,8 @@ pub use host::Host;
 pub(crate) use networks::{create_network, remove_network};
 pub(crate) use restores::restore_action;
 pub use secrets::SecretRequest;
+pub use sent_files::ArchiveRequest;
+pub(crate) use sent_files::with_sent_files;
 pub use stacks::Companion;
 pub(crate) use stacks::rename_action;
 pub use users::{ServiceParameters, UserRequest};
@@ -142,6 +145,7 @@ pub fn generate(parameters: &Parameters) -> Vec<ScheduledAction> {
     secrets::add_secrets(parameters, &mut actions);
     restores::add_restores(parameters, &mut actions);
     stacks::add_stacks(parameters, &mut actions);
+    sent_files::add_sent_files(parameters, &mut actions);
     actions.retain(|action| action.at_ms < parameters.heal_at_ms);
     actions.sort_by_key(|action| action.at_ms);
     actions

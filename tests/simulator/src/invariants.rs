@@ -13,6 +13,7 @@ mod jobs;
 pub(crate) mod leaders;
 pub(crate) mod recovery;
 mod secrets;
+mod sent_files;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -51,6 +52,7 @@ pub(crate) struct InvariantChecker {
     pub store: backups::Store,
     fencing: fencing::FencingHistory,
     deploys: deploys::DeployHistory,
+    sent_files: sent_files::SentHistory,
     pub jobs: jobs::JobHistory,
     /// All state changes of tasks, for the text of a failure.
     transitions: Vec<(u64, TaskId, Option<TaskState>, Cause)>,
@@ -78,6 +80,7 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     let problem = problem.or_else(|| check_request(world, entry, &outcome, &changes));
     let problem = problem.or_else(|| changes.tasks.iter().find_map(|change| check_change(world, change)));
     let problem = problem.or_else(|| secrets::check(world, &changes));
+    let problem = problem.or_else(|| sent_files::check(world, action, &changes));
     let problem = problem.or_else(|| endpoints::check(world, &changes));
     let problem = problem.or_else(|| deploys::check(world, action, &changes));
     let problem = problem.or_else(|| jobs::check(world, action, &changes));

@@ -19,7 +19,7 @@ pub enum SecretRequest {
     Create {
         secret: u64,
     },
-    /// Updates a service so that it has only this secret.
+    /// Updates a service so that it has only this secret, besides its sent files.
     Mount {
         secret: u64,
         service: u64,
@@ -40,7 +40,8 @@ impl SecretRequest {
             Self::Mount { service, .. } => {
                 let service = state.service_by_name(&ServiceParameters::name(service))?;
                 let mut spec = (*service.spec).clone();
-                spec.files = vec![ServiceFile {
+                spec.files.retain(|file| file.is_archive);
+                spec.files.push(ServiceFile {
                     kind,
                     name,
                     target: "/run/secrets/key".into(),
@@ -50,7 +51,7 @@ impl SecretRequest {
                     is_variable: false,
                     is_template: false,
                     is_archive: false,
-                }];
+                });
                 Action::update_service(service.id, None, spec)
             }
             Self::Remove { .. } => Action::ChangeFiles(FileChange::Remove { kind, name, force: true }),

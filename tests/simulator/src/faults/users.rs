@@ -106,6 +106,7 @@ pub enum UserRequest {
     CancelMove,
     ChangeBackups(super::BackupRequest),
     ChangeSecret(super::SecretRequest),
+    ChangeArchive(super::ArchiveRequest),
     /// Sets all services back to the last snapshot. If it is exact, services that the snapshot lacks are removed.
     Restore {
         is_exact: bool,

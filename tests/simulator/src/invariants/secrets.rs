@@ -8,7 +8,7 @@ use crate::world::World;
 /// Returns the violation by a command that has removed a secret.
 pub(super) fn check(world: &mut World, changes: &ChangeSet) -> Option<String> {
     let name = &changes.objects.iter().find(|change| change.kind == "secret" && change.is_removed)?.name;
-    world.coverage.count("secrets removed");
+    world.coverage.count(if name.contains("-files-") { "archives removed" } else { "secrets removed" });
     let state = &world.checker.committed_state;
     let has_it = |spec: &ServiceSpec| spec.files.iter().any(|file| file.name == *name);
     let mut live = state.tasks().filter(|task| !task.state.is_terminal());

@@ -16,6 +16,7 @@ use goat_core::volumes::transfers::MoveRequest;
 use super::{Event, ManagerEvent, Purpose, World, elections, log};
 use crate::faults::{
     Host, ServiceParameters, UserRequest, create_network, remove_network, rename_action, restore_action, updated_spec,
+    with_sent_files,
 };
 use crate::invariants;
 use crate::script::Bug;
@@ -130,10 +131,10 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
     let secret = || Secret::new(format!("secret-{number}"));
     Some(match *request {
         UserRequest::Create(ref service) => {
-            Action::create_service(ServiceId::from_bits(1_000 + number), service.spec())
+            Action::create_service(ServiceId::from_bits(1_000 + number), with_sent_files(state, service.spec(), 0))
         }
         UserRequest::Update { service, image, defect } => {
-            update(find(service)?, |spec| *spec = updated_spec(spec, image, defect))
+            update(find(service)?, |spec| *spec = with_sent_files(state, updated_spec(spec, image, defect), image))
         }
         UserRequest::SetOnDisconnect { service, policy } => {
             update(find(service)?, |spec| spec.on_disconnect = Some(policy))
@@ -172,6 +173,7 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         }
         UserRequest::ChangeBackups(request) => request.action(state, node, TransferId::from_bits(number))?,
         UserRequest::ChangeSecret(request) => request.action(state)?,
+        UserRequest::ChangeArchive(request) => request.action(state)?,
         UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, is_exact)?,
         UserRequest::RotateSecret => Action::RotateJoinSecret { role: JoinRole::Worker, secret: secret() },
         UserRequest::RotateAuthority => {
