@@ -88,7 +88,8 @@ impl DeployHistory {
         let created = changes.tasks.iter().filter(|change| change.from.is_none() && state.format() >= SAFETY_FORMAT);
         self.allowed_processes.extend(created.map(|change| (change.task, 0)));
         let services = changes.services.iter().copied().chain(changes.tasks.iter().map(|change| change.service));
-        for service in services.filter_map(|id| state.service(id)) {
+        let services: BTreeSet<ServiceId> = services.collect();
+        for service in services.into_iter().filter_map(|id| state.service(id)) {
             let allowed = match service.spec.mode {
                 Mode::Replicated { replicas } if service.spec.job.is_none() => {
                     replicas.saturating_add(surge(&service.spec))

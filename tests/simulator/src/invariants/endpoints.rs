@@ -6,6 +6,7 @@
 //! - Each table equals the one that a new session would send.
 //! - The site table leads to each ready task with a route, at the port of the spec that the task runs.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -146,14 +147,14 @@ fn check_table(state: &State, node: NodeId, table: &EndpointTable, wanted: &Endp
 }
 
 fn check_routes(state: &State, coverage: &mut Coverage) -> Option<String> {
-    let sites = routes_by_host(state);
+    let sites = LazyCell::new(|| routes_by_host(state));
     let has_routes = |task: &Task| state.spec_of(task).is_some_and(|spec| !spec.routing.routes.is_empty());
     for task in state.tasks().filter(|task| task.state == TaskState::Running && has_routes(task)) {
         let Some(Entry::Endpoint(endpoint)) = task.addresses.last().and_then(|last| entry_at(state, *last)) else {
             continue;
         };
         for route in state.spec_of(task).iter().filter(|_| endpoint.is_ready).flat_map(|spec| &spec.routing.routes) {
-            let mut known = sites.get(route.host.as_str()).into_iter().flatten();
+            let mut known = (*sites).get(route.host.as_str()).into_iter().flatten();
             let found = known
                 .find(|it| it.service == endpoint.service && it.ports.contains(&(endpoint.routed_version, route.port)));
             let Some(found) = found else {
