@@ -4,7 +4,9 @@ import os
 import re
 import shlex
 import shutil
+import struct
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -380,6 +382,25 @@ def test_a_fresh_checkout_is_refused_although_it_was_deployed_once(project: Proj
     page.unlink()
     expect(project.refusal(), "its source is missing or empty here")
     assert project.inside("web", "cat /www/index.html") == "page"
+
+
+def test_a_new_file_keeps_the_acl_that_it_gets_during_a_step(project: Project) -> None:
+    waits = step("[ ! -e /src/added ] || until [ -e /src/go ]; do sleep 0.1; done")
+    project.define(web=service("./src:/src", pre_start=[waits]))
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/added", "")
+    files = project.cluster.files("app__copy.src")
+    # The image has no setfacl. These are the entries after `setfacl -m u:33:rw`.
+    entries = [(1, 6, -1), (2, 6, 33), (4, 4, -1), (16, 6, -1), (32, 4, -1)]
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *entry) for entry in entries)
+    with ThreadPoolExecutor() as pool:
+        applied = pool.submit(project.apply)
+        wait_until("the step runs", lambda: project.cluster.running("app-web-pre-start-1"))
+        os.setxattr(files / "added", "system.posix_acl_access", acl)
+        (files / "go").touch()
+        applied.result()
+    assert os.getxattr(files / "added", "system.posix_acl_access") == acl
 
 
 def test_a_step_gets_the_files_of_a_revert(project: Project) -> None:

@@ -12,13 +12,14 @@
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
 
+mod acl;
 mod directory;
 mod list;
 mod merge;
 #[cfg(test)]
 mod tests;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
 use serde::{Deserialize, Serialize};
@@ -190,17 +191,21 @@ pub(crate) async fn settle(runtime: &DockerRuntime, own: &TaskMeta, state: TaskS
     let loans: Loans = serde_json::from_slice(&data).unwrap_or_default();
     for location in &loans.locations {
         // Opening a volume that was removed would create it.
-        if runtime.find_volume(&location.volume).await?.is_none() {
-            continue;
-        }
+        let Some(volume) = runtime.find_volume(&location.volume).await? else { continue };
         let opened = location.open(runtime).await?;
-        let settled = settle_one(&opened.access, own, state).await;
+        let settled = settle_one(&opened.access, own, state, volume.dir, &location.subpath).await;
         opened.close(settled).await?;
     }
     Ok(())
 }
 
-async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState) -> Result<(), Error> {
+async fn settle_one(
+    access: &VolumeAccess<'_>,
+    own: &TaskMeta,
+    state: TaskState,
+    volume_dir: Option<PathBuf>,
+    subpath: &Path,
+) -> Result<(), Error> {
     let directory = Directory::read(access).await?;
     let Some(borrowers) = directory.borrowers().filter(|borrowers| borrowers.contains(&own.task)) else {
         return Ok(());
@@ -217,5 +222,15 @@ async fn settle_one(access: &VolumeAccess<'_>, own: &TaskMeta, state: TaskState)
         return if state == TaskState::Failed { directory.undo(own.task).await } else { directory.commit().await };
     }
     // The service merges for itself, and its update may fail or have been rolled back.
-    if state == TaskState::Complete { directory.hand_back(own.task).await } else { directory.undo(own.task).await }
+    if state != TaskState::Complete {
+        return directory.undo(own.task).await;
+    }
+    // No later merge could repeat an ACL, so the new files stay.
+    let paths: Vec<PathBuf> = directory.created_paths().iter().map(|path| subpath.join(path)).collect();
+    if let Some(dir) = volume_dir
+        && acl::any_has_own(dir, paths).await
+    {
+        return directory.commit().await;
+    }
+    directory.hand_back(own.task).await
 }

@@ -62,6 +62,16 @@ impl<'a> Directory<'a> {
         self.open_merge().map(|open| &open.borrowers[..])
     }
 
+    /// Returns the paths that an open merge has written, except the directories that were there before.
+    pub(super) fn created_paths(&self) -> Vec<&PathBuf> {
+        let Some(open) = self.open_merge() else { return Vec::new() };
+        let before = |path: &Path| open.previous.as_ref().and_then(|list| list.sent.get(path));
+        let is_created = |path: &PathBuf, node: &Node| {
+            node.hash.is_some() || open.added.contains(path) || before(path).is_some_and(|it| it.hash.is_some())
+        };
+        open.written.iter().filter(|(path, node)| is_created(path, node)).map(|(path, _)| path).collect()
+    }
+
     pub(super) fn is_last_merge(&self) -> bool {
         self.open_merge().is_some_and(|open| open.is_last)
     }
