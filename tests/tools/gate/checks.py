@@ -13,7 +13,7 @@ import cores
 import pytest
 import reuse
 import runner
-from job import Job, Need
+from job import ROOT, Job, Need
 from records import Records
 
 GRAPH = {
@@ -138,6 +138,23 @@ def test_a_computation_yields_to_other_sessions_and_ends_with_the_run(tmp_path: 
         assert process.stdout.read() == ""
     assert niceness == "19\n"
     assert group == "none\n" or group.endswith(" nice 19\n")
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=["kill", "ctrl-c"])
+def test_a_signal_ends_the_jobs_before_the_run(number: int) -> None:
+    job = "import time\ntry: print('began', flush=True); time.sleep(60)\nexcept KeyboardInterrupt: print('job')"
+    gate = ["bash", "-c", 'trap "echo gate" INT; "$@"; :', "gate", sys.executable, "-c", job]
+    script = 'set -e; . tests/tools/interruptible.sh; trap "echo run" EXIT; interruptible "$@"'
+    command = ["env", "--default-signal=INT", "bash", "-c", script, "run", *gate]
+    with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
+        assert process.stdout and process.stdout.readline() == "began\n"
+        os.kill(process.pid if number == signal.SIGTERM else -process.pid, number)
+        assert process.stdout.read().split() == ["job", "gate", "run"]
+    assert process.returncode == 128 + number
+
+
+def test_a_run_has_the_exit_code_of_its_gate() -> None:
+    assert subprocess.call(["bash", "-c", ". tests/tools/interruptible.sh; interruptible sh -c 'exit 3'"], cwd=ROOT) == 3
 
 
 def test_only_the_crates_of_others_are_copied_from_another_clone(tmp_path: Path) -> None:
