@@ -95,6 +95,9 @@ class Run:
         minutes, seconds = divmod(round(time.monotonic() - self.began), 60)
         processor_s = sum(result.processor_s for result in self.results)
         announce(f"{minutes}:{seconds:02} of wall time, {processor_s:.0f} s of processor time")
+        for result in self.results:
+            if result.wall_s / 60 > result.limit_minutes / 2:
+                print(f"slow: {result.name} took {result.wall_s / 60:.0f} of its {result.limit_minutes} minutes")
         for name in self.failed():
             print(f"failed: {name}  ({log_of(name)})")
             for line in reasons(log_of(name).read_text(errors="replace")):

@@ -35,6 +35,7 @@ class Result:
     is_complete: bool
     wall_s: float
     processor_s: float
+    limit_minutes: int = Job.limit_minutes
 
 
 def log_of(name: str) -> Path:
@@ -91,7 +92,7 @@ def run_job(job: Job) -> Result:
         processor_s = float(time_file.read() or 0)
     output = log_of(job.name).read_text(errors="replace")
     has_passed, not_run = judge(code, output)
-    result = Result(job.name, has_passed, MAY_NOT_RUN.issuperset(not_run), time.monotonic() - began, processor_s)
+    result = Result(job.name, has_passed, MAY_NOT_RUN.issuperset(not_run), time.monotonic() - began, processor_s, job.limit_minutes)
     summary = f"{'ok' if has_passed else 'FAILED':6} {result.wall_s:5.0f} s {processor_s:7.0f} s  {job.name:28} {totals(output)}"
     details = [output] if job.is_report or not has_passed else []
     print("\n".join([*details, summary.rstrip(), *not_run]), flush=True)
