@@ -28,6 +28,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.requires("rsync")]
 @pytest.fixture(scope="module")
 def shared_cluster(programs: Path) -> Iterator[Cluster]:
     with docker_cluster(programs) as cluster:
+        cluster.add_image_with_volumes("queue:1", "/data")
         yield cluster
 
 
@@ -148,10 +149,9 @@ def test_a_drain_takes_the_volumes_along(cluster: Cluster) -> None:
 
 def create_queue(cluster: Cluster) -> None:
     """Creates a service with a file in a volume that only its image declares."""
-    for worker in WORKERS:
-        cluster.docker(worker, "/images/create?fromSrc=-&repo=queue:1&changes=VOLUME%20/data", "-X", "POST", "-T", cluster.root / "image.tar")
+    wait_until("all nodes have reported the image", lambda: all("queue:1" in cluster.goatctl("node", "inspect", it) for it in WORKERS))
     command = ["queue:1", "--", "sh", "-c", "trap exit TERM; while sleep 0.1; do :; done"]
-    created = cluster.attempt("service", "create", "--name", "queue", "--monitor", "2s", *command)
+    created = cluster.attempt("service", "create", "--name", "queue", "--monitor", "0", *command)
     expect(created.stderr, 'the image of queue keeps data in "/data"')
     cluster.goatctl("exec", "queue.1", "--", "sh", "-c", "echo jobs >/data/db")
 
