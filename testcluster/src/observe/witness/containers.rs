@@ -126,6 +126,8 @@ impl Daemon {
         loop {
             self.listen(since_ms).await;
             since_ms = now_ms().saturating_sub(AGAIN_MS);
+            // Without the cluster's files nothing else here waits, and the process could not end.
+            tokio::task::yield_now().await;
             // Catch up on what happened while no stream was open.
             while !self.look().await {
                 tokio::time::sleep(RETRY_INTERVAL).await;
