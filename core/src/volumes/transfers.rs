@@ -385,7 +385,10 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
         return None;
     }
     let mut progress = if state.format() >= LIVES_FORMAT { progress } else { progress.without_results() };
-    // An agent that has restarted does not know the output of an earlier phase.
+    // An agent that has restarted does not know the output or the warnings of an earlier phase.
+    if progress.warning.is_empty() {
+        progress.warning.clone_from(&row.progress.warning);
+    }
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }

@@ -126,6 +126,20 @@ fn the_last_copy_waits_until_every_task_has_ended() {
 }
 
 #[test]
+fn a_warning_outlasts_the_restart_of_its_agent() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    let mut warned =
+        TransferReport { id: TRANSFER, phase: phase(&leader), progress: Default::default(), result: Some(Ok(())) };
+    warned.progress.warning = "a link leaves the volume".into();
+    let change = plan_report(&leader.state, TARGET, &warned).expect("it has news");
+    leader.done(Action::ChangeTransfers(change));
+    advance_to(&mut leader, TransferPhase::Copying);
+    report(&mut leader, Ok(()));
+    assert_eq!(leader.state.transfer(TRANSFER).expect("it was started").progress.warning, warned.progress.warning);
+}
+
+#[test]
 fn only_the_target_reports_that_it_has_the_data() {
     let mut leader = running(mounting("data", 1));
     start_move(&mut leader);
