@@ -59,8 +59,10 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
         let request = FindVolumesRequest { node: home.node_id.clone(), volumes: vec![name.clone()] };
         match context.client.operate(request, NodeOperationsClient::find_volumes).await {
             Ok(found) if found.volumes.contains(name) => {
-                let sizes = sizes::measure(&context.client, &[spare.clone(), home.clone()]).await;
-                if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
+                let sizes = sizes::measure_for_decision(&context.client, &[spare.clone(), home.clone()]).await;
+                if sizes.lacks_answer(home) {
+                    "has not said what its copy contains".into()
+                } else if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
                     "has only an empty one".into()
                 } else if sizes.is_missing(home) {
                     "has one that was deleted and created again".into()

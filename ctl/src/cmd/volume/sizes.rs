@@ -10,6 +10,8 @@ use crate::client::{Client, NodeOperationsClient};
 
 /// A node measures for two seconds at most.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// For an answer that decides whether data is deleted.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
 const NODES_AT_ONCE: usize = 8;
 /// As many names fit into one request.
 const MAX_VOLUMES_PER_NODE: usize = 500;
@@ -22,6 +24,11 @@ impl Sizes {
         self.0.get(&copy.node_id)?.bytes.get(&copy.name).copied()
     }
 
+    /// Whether the copy's node has given no answer, although it is new enough to mark copies.
+    pub fn lacks_answer(&self, copy: &Volume) -> bool {
+        copy.is_marked && !self.0.contains_key(&copy.node_id)
+    }
+
     /// Whether a person has deleted the copy, and perhaps created another volume with its name.
     pub fn is_missing(&self, copy: &Volume) -> bool {
         let lacks = |node: &VolumeSizes| node.absent.contains(&copy.name) || node.unmarked.contains(&copy.name);
@@ -31,6 +38,15 @@ impl Sizes {
 
 /// A node that is slow, silent or older leaves its volumes without a size.
 pub(super) async fn measure(client: &Client, volumes: &[Volume]) -> Sizes {
+    measure_within(client, volumes, TIMEOUT).await
+}
+
+/// Also waits for a slow node.
+pub(super) async fn measure_for_decision(client: &Client, volumes: &[Volume]) -> Sizes {
+    measure_within(client, volumes, DECISION_TIMEOUT).await
+}
+
+async fn measure_within(client: &Client, volumes: &[Volume], timeout: Duration) -> Sizes {
     let mut by_node: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     // A manager that names no life cannot relay the question.
     for volume in volumes.iter().filter(|volume| volume.node_state == "ready" && !volume.life.is_empty()) {
@@ -39,9 +55,9 @@ pub(super) async fn measure(client: &Client, volumes: &[Volume]) -> Sizes {
     let ask = async |(node, mut volumes): (&str, Vec<String>)| {
         volumes.truncate(MAX_VOLUMES_PER_NODE);
         let request = MeasureVolumesRequest { node: node.into(), volumes };
-        let sizes = client.operate(request, NodeOperationsClient::measure_volumes).await.unwrap_or_default();
-        (node.to_owned(), sizes)
+        let sizes = client.operate(request, NodeOperationsClient::measure_volumes).await.ok()?;
+        Some((node.to_owned(), sizes))
     };
-    let answers = stream::iter(by_node).map(ask).buffer_unordered(NODES_AT_ONCE);
-    Sizes(answers.take_until(tokio::time::sleep(TIMEOUT)).collect().await)
+    let answers = stream::iter(by_node).map(ask).buffer_unordered(NODES_AT_ONCE).filter_map(std::future::ready);
+    Sizes(answers.take_until(tokio::time::sleep(timeout)).collect().await)
 }
