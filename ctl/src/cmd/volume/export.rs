@@ -88,7 +88,7 @@ async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volum
 
 /// Refuses an empty volume that a person has created in place of the copy, and names one with files.
 async fn check_is_original(client: &Client, copy: &Volume) -> Result<(), Failure> {
-    let sizes = sizes::measure(client, std::slice::from_ref(copy)).await;
+    let sizes = sizes::measure_for_decision(client, std::slice::from_ref(copy)).await;
     if !sizes.is_missing(copy) {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use crate::client::{Client, NodeOperationsClient};
 
 /// A node measures for two seconds at most.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// For an answer that decides whether data is deleted.
+/// For an answer that decides which data is kept.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(30);
 const NODES_AT_ONCE: usize = 8;
 /// As many names fit into one request.
