@@ -32,7 +32,7 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which a replaced proxy serves its last connections, such as WebSockets.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Runs a proxy for the files in `dir`. It also ends when the file `owner` is deleted.
+/// Runs a proxy for the files in `dir`. It also ends when the file `owner` is deleted or gets another content.
 ///
 /// # Errors
 /// The proxy cannot start. A predecessor then keeps serving.
@@ -44,7 +44,7 @@ pub fn run(dir: &Path, owner: &Path) -> io::Result<()> {
         shared: Arc::default(),
         table: WatchedFile::new(dir.join(TABLE_FILE)),
         certificates: WatchedFile::new(dir.join(CERTIFICATES_FILE)),
-        owner: owner.to_owned(),
+        owner: Owner::new(owner),
         table_problem: None,
         certificate_problems: Vec::new(),
         swept_at: Instant::now(),
@@ -94,7 +94,7 @@ struct Files {
     shared: Arc<Shared>,
     table: WatchedFile,
     certificates: WatchedFile,
-    owner: PathBuf,
+    owner: Owner,
     table_problem: Option<String>,
     certificate_problems: Vec<String>,
     swept_at: Instant,
@@ -103,8 +103,7 @@ struct Files {
 impl Files {
     /// Applies the changes of the files, and closes idle connections to tasks. Returns `false` if the proxy must end.
     fn follow(&mut self) -> bool {
-        let is_gone = |path: &Path| path.try_exists().is_ok_and(|exists| !exists);
-        if is_gone(&self.table.path) || is_gone(&self.owner) {
+        if self.table.path.try_exists().is_ok_and(|exists| !exists) || self.owner.is_gone() {
             return false;
         }
         // The agent writes the certificates first, so they are at least as new as the table.
@@ -140,6 +139,26 @@ impl Files {
     }
 }
 
+/// The file that names the proxy's node. A new node may take its path between two checks.
+struct Owner {
+    path: PathBuf,
+    /// At the proxy's start. `None` if it was unreadable.
+    content: Option<Vec<u8>>,
+}
+
+impl Owner {
+    fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), content: fs::read(path).ok() }
+    }
+
+    fn is_gone(&self) -> bool {
+        match fs::read(&self.path) {
+            Ok(now) => self.content.as_ref().is_some_and(|first| *first != now),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+}
+
 /// A file that is replaced as a whole.
 struct WatchedFile {
     path: PathBuf,
@@ -164,5 +183,22 @@ impl WatchedFile {
             io::Result::Ok(Some(value))
         };
         read().map_err(|error| format!("cannot read {}: {error}; restart the agent", self.path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_owner_is_gone_when_another_node_has_its_path() {
+        let path = std::env::temp_dir().join(format!("goat-proxy-owner-{}", std::process::id()));
+        fs::write(&path, "former").expect("written");
+        let owner = Owner::new(&path);
+        assert!(!owner.is_gone());
+        fs::write(&path, "new").expect("written");
+        assert!(owner.is_gone());
+        fs::remove_file(&path).expect("removed");
+        assert!(owner.is_gone());
     }
 }

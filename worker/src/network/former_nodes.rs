@@ -9,10 +9,11 @@ use goat_core::model::{ClusterId, NodeId};
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
+use super::dns::standby::end_standby_of;
 use super::kernel::{self, Kernel};
 use super::plan::observed::{Interface, Observed};
 use super::plan::view::{Naming, TABLE_PREFIX, View};
-use super::{AUDIT_INTERVAL, Networks};
+use super::{AUDIT_INTERVAL, Networks, routes};
 use crate::runtime::docker::networks::DockerNetworks;
 use crate::runtime::host::Host;
 
@@ -55,6 +56,11 @@ impl FormerNodes<'_> {
             if docker.are_in_use().await? || !docker.reconcile(&[]).await?.remaining.is_empty() {
                 continue;
             }
+            // Its proxy and its DNS server keep their ports as long as its directory exists.
+            if let Err(error) = routes::remove_memory(&routes::memory_dir(node)) {
+                warn!(node_id = %node, %error, "the HTTP proxy of a former node could not be ended");
+            }
+            let _ = tokio::task::spawn_blocking(move || end_standby_of(node)).await;
             Kernel::new(self.host, &Naming::new(self.cluster, node)).apply(&View::default(), true).await?;
             warn!(node_id = %node, "removed the networks of a former node of this machine");
         }

@@ -11,7 +11,7 @@ mod supervisor;
 mod table;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ struct Paths {
     memory: PathBuf,
 }
 
-fn memory_dir(node: NodeId) -> PathBuf {
+pub(super) fn memory_dir(node: NodeId) -> PathBuf {
     node_dir(node).join(PROXY_DIR)
 }
 
@@ -139,12 +139,8 @@ pub(crate) fn remove(identity: &Identity) {
 }
 
 impl Paths {
-    fn is_memory_private(&self) -> bool {
-        self.memory.parent().is_some_and(|root| check_private(root).is_ok())
-    }
-
     fn load_sites(&self) -> VersionedSites {
-        let dirs = self.is_memory_private().then_some(&self.memory).into_iter().chain([&self.data_dir]);
+        let dirs = is_private(&self.memory).then_some(&self.memory).into_iter().chain([&self.data_dir]);
         let unreadable = |error: &durable::Error| warn!(%error, "routes are served when the leader has sent them");
         let mut saved = dirs.filter_map(|dir| durable::read(&dir.join(SITES_FILE)).inspect_err(unreadable).ok()?);
         saved.next().unwrap_or_default()
@@ -156,7 +152,7 @@ impl Paths {
         let is_empty = sites.table.sites.is_empty();
         let write = || durable::write_unsynced(&self.memory.join(SITES_FILE), sites).map_err(io::Error::other);
         if is_empty {
-            self.remove_memory()?
+            remove_memory(&self.memory)?
         } else {
             with_private_dir(&self.memory, write)?
         }
@@ -171,17 +167,21 @@ impl Paths {
         let bytes = serde_json::to_vec(value)?;
         with_private_dir(&self.memory, || atomic_file::replace(&self.memory.join(name), &bytes, Durability::Process))
     }
+}
 
-    /// The proxy ends without its table.
-    fn remove_memory(&self) -> io::Result<()> {
-        let _guard = NODE_DIR.lock();
-        if self.is_memory_private() && self.memory.exists() {
-            std::fs::remove_dir_all(&self.memory)?;
-            // Fails while a task has files.
-            let _ = self.memory.parent().map(std::fs::remove_dir);
-        }
-        Ok(())
+fn is_private(memory: &Path) -> bool {
+    memory.parent().is_some_and(|root| check_private(root).is_ok())
+}
+
+/// Removes the directory of a proxy, which ends without its table.
+pub(super) fn remove_memory(memory: &Path) -> io::Result<()> {
+    let _guard = NODE_DIR.lock();
+    if is_private(memory) && memory.exists() {
+        std::fs::remove_dir_all(memory)?;
+        // Fails while a task has files.
+        let _ = memory.parent().map(std::fs::remove_dir);
     }
+    Ok(())
 }
 
 async fn save_sites(routes: Routes, paths: Paths) {
@@ -210,7 +210,7 @@ async fn write_tables(networks: Networks, paths: Paths) {
         let mut write = || {
             // `save_sites` may have removed the directory before the last write.
             if sites.table.sites.is_empty() {
-                return paths.remove_memory();
+                return remove_memory(&paths.memory);
             }
             // The view is empty for a moment after the agent's start.
             let Some(ingress) = view.ingress() else { return Ok(()) };

@@ -38,6 +38,8 @@ use crate::runtime::process::Process;
 
 /// The file that names the current standby. Any other one ends.
 const PROCESS_FILE: &str = "dns-standby.json";
+/// The subcommand of `goat-worker`. The data directory, the node and the gateways follow.
+const COMMAND: &str = "dns-standby";
 /// The line that a standby prints when it has the sockets. Any other line is an error message.
 const READY: &str = "ready";
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,6 +48,22 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 fn current_standby(dir: &Path) -> Option<Process> {
     durable::read::<Process>(&dir.join(PROCESS_FILE)).ok().flatten().filter(Process::exists)
+}
+
+/// Ends the standby of a node whose directory is unknown, since another node may get its gateways. Blocks.
+pub(crate) fn end_standby_of(node: NodeId) {
+    for entry in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let Ok(pid) = entry.file_name().to_string_lossy().parse::<i32>() else { continue };
+        let Some(process) = Process::from_pid(pid) else { continue };
+        if std::fs::read(entry.path().join("cmdline")).is_ok_and(|cmdline| is_standby_of(&cmdline, node)) {
+            process.signal(Signal::SIGTERM);
+        }
+    }
+}
+
+fn is_standby_of(cmdline: &[u8], node: NodeId) -> bool {
+    let word = |at: usize| cmdline.split(|byte| *byte == 0).nth(at);
+    word(1) == Some(COMMAND.as_bytes()) && word(3) == Some(node.to_string().as_bytes())
 }
 
 /// Returns copies of the DNS sockets of another process, by gateway.
@@ -131,7 +149,7 @@ impl StandbySupervisor {
 
     async fn start(&self, host: &Host, gateways: &BTreeSet<Ipv4Addr>) -> io::Result<(Child, ChildStdin)> {
         let mut command = agent_command(&self.program);
-        command.arg("dns-standby").arg(&self.dir).arg(self.node.to_string());
+        command.arg(COMMAND).arg(&self.dir).arg(self.node.to_string());
         command.args(gateways.iter().map(Ipv4Addr::to_string)).current_dir("/").process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = host.enter(|| command.spawn())?;
@@ -175,4 +193,18 @@ pub fn run(dir: &Path, node: NodeId, gateways: &[Ipv4Addr]) -> io::Result<()> {
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_is_recognized_by_its_command_and_node() {
+        let node = NodeId::from_bits(1);
+        let cmdline = |command: &str| ["goat-worker", command, "/data", &node.to_string(), "10.0.0.1"].join("\0");
+        assert!(is_standby_of(cmdline("dns-standby").as_bytes(), node));
+        assert!(!is_standby_of(cmdline("dns-standby").as_bytes(), NodeId::from_bits(2)));
+        assert!(!is_standby_of(cmdline("watchdog").as_bytes(), node));
+    }
 }
