@@ -52,3 +52,9 @@ def test_the_networks_of_the_former_node_make_way(cluster: Cluster, left: str) -
     wait_until("the former rules are gone", lambda: former not in run(*inside, "nft", "list", "tables"))
     assert networks_of(cluster, former) == []
     assert networks_of(cluster, OTHER_CLUSTER["io.goat.node"]) == ["other"]
+
+
+def test_the_ended_containers_of_former_nodes_do_not_keep_a_volume(cluster: Cluster) -> None:
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "data", "--node", "w1")
+    wait_until("the volume is deleted", lambda: "data" not in cluster.docker_volumes("w1"))

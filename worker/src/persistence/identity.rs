@@ -92,6 +92,11 @@ struct State {
     accepted_place: Option<DirectoryLocation>,
 }
 
+/// Returns the cluster that the worker with this data directory has joined. Needs no lock.
+pub(crate) fn read_cluster(root: &Path) -> Option<ClusterId> {
+    durable::read::<NodeFile>(&root.join(NODE_FILE)).ok()??.cluster_id
+}
+
 /// The open data directory. Methods that change something write it to disk before they return. They block for that time
 /// (usually well below a millisecond), but are called rarely.
 #[derive(Debug)]

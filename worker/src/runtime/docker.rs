@@ -8,6 +8,7 @@ pub(crate) mod container;
 mod daemon;
 mod events;
 mod exec;
+mod former_users;
 mod images;
 pub(crate) mod networks;
 mod options;
@@ -67,6 +68,7 @@ pub async fn describe_daemon(
 pub struct DockerRuntime {
     node: NodeId,
     socket: String,
+    data_dir: PathBuf,
     /// `None` until the socket exists.
     client: Mutex<Option<Docker>>,
     version: api_version::NegotiatedVersion,
@@ -103,6 +105,7 @@ impl DockerRuntime {
         let socket = socket.into();
         Self {
             node,
+            data_dir: root.to_owned(),
             client: Mutex::new(None),
             version: api_version::NegotiatedVersion::default(),
             pulls: images::Pulls::default(),

@@ -105,6 +105,7 @@ impl Access for DockerRuntime {
         // The managers allow this only after the volume's transfer, whose pin may still be there.
         super::pins::remove(self, |pin| super::pins::volume_of(pin) == Some(name)).await?;
         super::volumes::remove_ended_users(self, name).await?;
+        super::former_users::remove(self, name).await?;
         let removed = super::volumes::remove(self, name).await;
         self.volumes.is_outdated.notify_one();
         removed

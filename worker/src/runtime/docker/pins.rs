@@ -12,7 +12,7 @@ use bollard::models::{
 };
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
-use goat_core::model::TransferId;
+use goat_core::model::{NodeId, TransferId};
 
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
@@ -42,6 +42,11 @@ fn label<'a>(container: &'a ContainerSummary, key: &str) -> Option<&'a str> {
 /// `None` if the container is no pin.
 pub(super) fn transfer_of(container: &ContainerSummary) -> Option<TransferId> {
     label(container, TRANSFER)?.parse().ok()
+}
+
+/// `None` if the container is no pin.
+pub(super) fn node_of(container: &ContainerSummary) -> Option<NodeId> {
+    label(container, NODE)?.parse().ok()
 }
 
 pub(super) fn volume_of(container: &ContainerSummary) -> Option<&str> {
