@@ -2,6 +2,7 @@
 //! tasks run where their data is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use goat_core::codec::LIVES_FORMAT;
@@ -9,7 +10,7 @@ use goat_core::model::node::{FORMAT_LABEL, attribute};
 use goat_core::model::text::list;
 use goat_core::model::{Mode, ServiceSpec, volume as mounts};
 use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::findings::Findings;
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
@@ -18,10 +19,11 @@ use crate::cmd::clients::identify;
 use crate::cmd::node::has_docker;
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
 /// Nodes that are asked at the same time.
 const PARALLEL_NODES: usize = 8;
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A volume that one node has.
 pub struct Found {
@@ -159,6 +161,14 @@ impl<'a> Places<'a> {
             return Ok(None);
         }
         let is_allowed = |node: &&Node| tied.iter().all(|spec| allows(spec, node));
+        let silent: Vec<&Node> = self.silent.iter().copied().filter(is_allowed).collect();
+        if !silent.is_empty() {
+            findings.warn(format!(
+                "the volume {name} was found on {}; {} did not answer, and may have one with other data",
+                node_names(&self.with),
+                node_names(&silent)
+            ));
+        }
         let allowed: Vec<&Node> = self.with.iter().copied().filter(is_allowed).collect();
         if let ([node], _) | (_, [node]) = (&self.with[..], &allowed[..]) {
             return Ok(Some(node));
@@ -206,8 +216,24 @@ async fn ask(client: &Client, node: &Node, names: &BTreeSet<&String>) -> Option<
         return None;
     }
     let request = FindVolumesRequest { node: node.id.clone(), volumes: names.iter().copied().cloned().collect() };
-    let answer = timeout(client.timeout(), client.operate(request, NodeOperationsClient::find_volumes)).await;
-    Some(answer.ok()?.ok()?.volumes)
+    let attempt = async |is_repeated: bool| {
+        if is_repeated {
+            // An operation goes to the manager that has answered last, which may be gone.
+            client.get_status().await?;
+        }
+        client.operate(request.clone(), NodeOperationsClient::find_volumes).await
+    };
+    Some(timeout(client.timeout(), repeat_while_unreachable(attempt)).await.ok()?.ok()?.volumes)
+}
+
+/// After an election, a node counts as ready before it has connected to the new leader.
+async fn repeat_while_unreachable<T>(attempt: impl AsyncFn(bool) -> Result<T, Failure>) -> Result<T, Failure> {
+    let mut answer = attempt(false).await;
+    while answer.as_ref().is_err_and(|failure| failure.exit == Exit::Unreachable) {
+        sleep(RETRY_DELAY).await;
+        answer = attempt(true).await;
+    }
+    answer
 }
 
 pub async fn record(context: &CommandContext, Found { name, node }: &Found) -> Result<(), Failure> {
@@ -221,4 +247,34 @@ pub async fn has_subpaths(client: &Client) -> Result<bool, Failure> {
         return Ok(false);
     }
     Ok(identify(client).await?.grant.is_some_and(|grant| grant.role == "admin"))
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::Mount;
+
+    use super::*;
+    use crate::compose::StackService;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_node_that_was_not_reached_is_asked_again() {
+        for (exit, expected) in [(Exit::Unreachable, Some("data")), (Exit::Failed, None)] {
+            let attempt = async |is_repeated: bool| if is_repeated { Ok("data") } else { Err(Failure::new(exit, "")) };
+            assert_eq!(repeat_while_unreachable(attempt).await.ok(), expected);
+        }
+    }
+
+    #[test]
+    fn a_silent_node_is_named_although_another_one_has_the_volume() {
+        let mount = Mount { source: "data".into(), target: "/db".into(), ..Mount::default() };
+        let spec = ServiceSpec { mounts: vec![mount], ..ServiceSpec::default() };
+        let service = StackService { spec, has_replicas: false, dependencies: BTreeMap::new(), build: None };
+        let stack = Stack { services: vec![service], ..Stack::default() };
+        let [w1, w2] = ["w1", "w2"].map(|name| Node { name: name.into(), ..Node::default() });
+        let places = Places { with: vec![&w1], without: Vec::new(), silent: vec![&w2] };
+        let mut findings = Findings::default();
+        assert_eq!(places.choose(&stack, "data", &mut findings), Ok(Some(&w1)));
+        assert!(format!("{findings:?}").contains("was found on w1; w2 did not answer"));
+        assert_eq!(findings.report(false), Ok(()));
+    }
 }
