@@ -11,7 +11,7 @@ use super::{named, sizes};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::file::report;
 use crate::command_context::CommandContext;
-use crate::exit::{Failure, print_stderr};
+use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
 use crate::rows::name_of;
 
@@ -42,7 +42,7 @@ pub async fn export(
         return Err(Failure::failed(format!("{} exists already", destination.display()))
             .with_hint("name a new directory or file"));
     }
-    check_is_original(client, &volume).await?;
+    check_is_original(&volume, &sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
     warn_about_writers(client, &volume).await?;
     if is_stdout {
         // Unlike a list, an archive is of no use if its reader has ended early.
@@ -87,12 +87,16 @@ async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volum
 }
 
 /// Refuses an empty volume that a person has created in place of the copy, and names one with files.
-async fn check_is_original(client: &Client, copy: &Volume) -> Result<(), Failure> {
-    let sizes = sizes::measure_for_decision(client, std::slice::from_ref(copy)).await;
+fn check_is_original(copy: &Volume, sizes: &sizes::Sizes) -> Result<(), Failure> {
+    let Volume { name, node, .. } = copy;
+    // For a node that is not ready, the download fails with the reason.
+    if copy.node_state == "ready" && sizes.lacks_answer(copy) {
+        return Err(Failure::new(Exit::Unreachable, format!("{node} has not said what its copy of {name} contains"))
+            .with_hint("repeat the command"));
+    }
     if !sizes.is_missing(copy) {
         return Ok(());
     }
-    let Volume { name, node, .. } = copy;
     if sizes.bytes_of(copy) == Some(0) {
         return Err(Failure::failed(format!("the volume {name} was replaced by an empty one on {node}")));
     }
@@ -174,4 +178,17 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marked_copy_is_not_exported_without_the_answer_of_its_node() {
+        for (is_marked, expected) in [(true, Err(Exit::Unreachable)), (false, Ok(()))] {
+            let copy = Volume { node_state: "ready".into(), is_marked, ..Volume::default() };
+            assert_eq!(check_is_original(&copy, &sizes::Sizes::default()).map_err(|failure| failure.exit), expected);
+        }
+    }
 }

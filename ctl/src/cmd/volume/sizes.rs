@@ -17,6 +17,7 @@ const NODES_AT_ONCE: usize = 8;
 const MAX_VOLUMES_PER_NODE: usize = 500;
 
 /// The answers, by the ids of the nodes.
+#[derive(Default)]
 pub(super) struct Sizes(HashMap<String, VolumeSizes>);
 
 impl Sizes {
