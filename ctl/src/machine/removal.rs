@@ -55,8 +55,11 @@ pub(super) async fn run(
     let live_node = node.filter(|node| node.state == "ready");
     if let Some(node) = live_node {
         node::confirm_data_loss(context, &node.id, force).await?;
-        node::drain_until_empty(context, &node.id, node::Drain { deadline: None, force, is_leaving: true }, &wait)
-            .await?;
+        let drain = node::Drain { deadline: None, force, is_leaving: true };
+        if !node::drain_until_empty(context, &node.id, drain, &wait).await? {
+            return Err(Failure::failed(format!("interrupted before {name} was empty, so nothing was removed"))
+                .with_hint("repeat the command to continue"));
+        }
     }
     if let Some(peer) = manager {
         manager::set_role(context, peer.id.to_string(), ManagerRole::Removed, false, &wait).await?;
