@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | restored from a snapshot, and not all workers have reported yet | kept: the task may be newer than the snapshot |
 //! | its node was removed | orphan |
-//! | it has a volume, and a worker on its machine has replaced its node | orphan: that worker takes over the volume |
+//! | it has a volume or a network, and a worker on its machine has replaced its node | orphan: that worker takes them over |
 //! | its task is unknown, has ended, or was fenced | orphan |
 //! | its task runs in another container | orphan: it is a copy |
 //! | its task was lost without a lease that its service promised | orphan if another worker has taken the node's name |
@@ -53,7 +53,7 @@ fn is_abandoned(node: &Node, now_ms: u64) -> bool {
 
 /// Whether the task's slot is part of its service and no other task fills it.
 fn is_needed(state: &State, task: &Task) -> bool {
-    if blocks_volume(state, task) {
+    if blocks_volume(state, task) || blocks_networks(state, task) {
         return false;
     }
     let service = state.service(task.service).filter(|service| !service.removed);
@@ -67,4 +67,9 @@ fn blocks_volume(state: &State, task: &Task) -> bool {
     state.format() >= crate::codec::SAFETY_FORMAT
         && task.node.is_some_and(|node| state.is_node_gone(node))
         && !crate::state::volumes_of(state, task).is_empty()
+}
+
+/// Whether the task keeps the networks of its node on the machine, where the worker that has replaced the node needs its own.
+fn blocks_networks(state: &State, task: &Task) -> bool {
+    !task.addresses.is_empty() && task.node.is_some_and(|node| state.is_node_gone(node))
 }

@@ -4,6 +4,7 @@ use goat_core::model::{NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, 
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::{Action, TaskReport};
 
+use crate::networks;
 use crate::support::{Leader, Registration, report_of, spec};
 
 const OLD: NodeId = NodeId::from_bits(1);
@@ -69,6 +70,21 @@ fn containers_of_a_node_are_orphans_once_another_worker_has_its_name() {
     assert!(!orphaned(&leader, &container(task)), "it may return");
     leader.register(Registration::named(NodeId::from_bits(77), "w1"));
     assert!(orphaned(&leader, &container(task)), "its machine was reinstalled");
+}
+
+#[test]
+fn a_kept_task_does_not_hold_the_networks_that_its_replacement_waits_for() {
+    let mut leader = Leader::new();
+    leader.register(networks::worker(1));
+    leader.done(networks::create("lan", ""));
+    let web = ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..networks::attached("web", 1, &["lan"]) };
+    leader.done(Action::create_service(ServiceId::from_bits(1), web));
+    leader.run_workers();
+    let own = container(leader.state.tasks_of_node(OLD).next().expect("it is placed").id);
+    leader.set_state(OLD, NodeState::Down);
+    assert!(!orphaned(&leader, &own), "it may return");
+    leader.register(Registration::named(NodeId::from_bits(77), "w1"));
+    assert!(orphaned(&leader, &own));
 }
 
 #[test]

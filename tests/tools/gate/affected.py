@@ -43,7 +43,7 @@ FEATURES = {
     r"volume/steps|volumes/backups": ["scenarios/volumes/other_data"],
     r"volumes/targets|transfers/load|mount_points": ["scenarios/volumes/overwrites"],
     r"successors|namespaces|pins": ["scenarios/volumes/stops"],
-    r"former_nodes|orphans|foreign": ["scenarios/install/reinstalled_worker"],
+    r"former_|orphans|foreign": ["scenarios/install/reinstalled_worker"],
     r"webhook|notice|alert": ["scenarios/services/notices"],
     r"route|worker/proxy|sites": ["scenarios/routes/protocols"],
     r"acme|certificate": ["scenarios/routes/certificates"],
