@@ -22,6 +22,8 @@ use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeD
 use crate::task::TaskMeta;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The exit code after SIGKILL, as for lack of memory.
+const KILLED: i32 = 137;
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;
@@ -135,7 +137,7 @@ impl Machine {
     pub async fn can_run_script(&self, task: &TaskMeta, script: &str) -> Result<bool, Error> {
         let probe = ["sh", "-c", script].map(String::from);
         match self.runtime.exec(task, &probe, PROBE_TIMEOUT).await.map_err(Error::from) {
-            Ok(ended) => Ok(ended.code == Some(0)),
+            Ok(ended) => has_probe_succeeded(ended.code),
             // Some versions of Docker refuse a program that the image lacks.
             Err(error) if error.is_permanent => Ok(false),
             Err(error) => Err(error),
@@ -145,6 +147,14 @@ impl Machine {
     pub async fn start_command(&self, task: &TaskMeta, argv: Vec<String>) -> Result<TransferCommand, Error> {
         let command = UserCommand { argv, ..UserCommand::default() };
         Ok(TransferCommand::new(self.runtime.attach(task, &command).await?, self.abandoned_commands.clone()))
+    }
+}
+
+/// A probe that was killed says nothing about the image. A busy node is also where Docker drops output, which only a script notices.
+fn has_probe_succeeded(code: Option<i32>) -> Result<bool, Error> {
+    match code {
+        None | Some(KILLED) => Err(Error::passing("the task is too busy, or has too little memory, to run a command")),
+        Some(code) => Ok(code == 0),
     }
 }
 
@@ -220,5 +230,19 @@ impl<'a> Job<'a> {
 
     pub fn note(&self, text: impl Into<String>) {
         self.set_progress(|progress| progress.note = truncated(text.into(), MAX_TRANSFER_TEXT_BYTES));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_killed_probe_is_repeated_and_not_taken_for_an_image_without_a_shell() {
+        for code in [None, Some(KILLED)] {
+            assert!(has_probe_succeeded(code).is_err_and(|error| !error.is_permanent), "{code:?}");
+        }
+        assert_eq!(has_probe_succeeded(Some(0)).ok(), Some(true));
+        assert_eq!(has_probe_succeeded(Some(127)).ok(), Some(false));
     }
 }
