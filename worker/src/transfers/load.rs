@@ -35,19 +35,26 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
     let task = job.machine.command_task(order).await?;
     let mut argv = order.command.clone();
-    if job.machine.can_run_script(&task, "wc -c </dev/null").await? {
+    let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
+    if has_count {
         argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
     }
     tokio::fs::File::create(&started).await?.sync_all().await?;
     // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
     job.machine.set_life(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
     job.note("loading the dump");
-    pass(job, &task, argv, dump).await.map_err(|error| in_doubt(&error.text))?;
+    pass(job, &task, argv, dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
     job.machine.set_life(name, job.progress().life.parse().ok()).await;
     Ok(())
 }
 
-async fn pass(job: &Job<'_>, task: &TaskMeta, argv: Vec<String>, mut dump: tokio::fs::File) -> Result<(), Error> {
+async fn pass(
+    job: &Job<'_>,
+    task: &TaskMeta,
+    argv: Vec<String>,
+    mut dump: tokio::fs::File,
+    has_count: bool,
+) -> Result<(), Error> {
     let mut command = job.machine.start_command(task, argv).await?;
     let mut errors = ErrorOutput::default();
     let mut output = ErrorOutput::of_standard_output();
@@ -68,13 +75,16 @@ async fn pass(job: &Job<'_>, task: &TaskMeta, argv: Vec<String>, mut dump: tokio
     output.check("load", 0)?;
     let dump_bytes =
         written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))?;
-    check_count(&output.tail(), dump_bytes)
+    if has_count { check_count(&output.tail(), dump_bytes) } else { Ok(()) }
 }
 
-/// Fails if the output ends with a count, and the command has left the dump or much of it unread.
+/// Fails if the output lacks its count, or the command has left the dump or much of it unread.
 fn check_count(output: &str, dump_bytes: u64) -> Result<(), Error> {
-    let count = output.lines().last().and_then(|line| line.strip_prefix(COUNT_PREFIX));
-    let Some(unread_bytes) = count.and_then(|count| count.trim().parse::<u64>().ok()) else { return Ok(()) };
+    // A process that the command has left may write after the count.
+    let count = output.lines().rev().find_map(|line| line.strip_prefix(COUNT_PREFIX));
+    let Some(unread_bytes) = count.and_then(|count| count.trim().parse::<u64>().ok()) else {
+        return Err(Error::permanent("the output of the load command lacks its end, which may have reported errors"));
+    };
     if unread_bytes < dump_bytes && unread_bytes <= MAX_UNREAD_BYTES {
         return Ok(());
     }
@@ -91,9 +101,13 @@ mod tests {
     #[test]
     fn only_the_padding_of_a_dump_may_stay_unread() {
         let is_read = |output: &str, dump_bytes| check_count(output, dump_bytes).is_ok();
-        assert!(
-            is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240) && is_read("COPY 3", 10)
-        );
+        assert!(is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240));
         assert!(!is_read("goat-unread 10", 10) && !is_read("goat-unread 900000", 1_000_000));
+    }
+
+    #[test]
+    fn a_load_whose_output_breaks_off_has_failed() {
+        assert!(["", "COPY 3", "COPY 3\n\ngoat-unread"].iter().all(|output| check_count(output, 10).is_err()));
+        assert!(check_count("goat-unread 0\nserver started", 10).is_ok());
     }
 }
