@@ -42,7 +42,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the steps that report no progress.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The number of newest backups whose size is computed if the store does not have it. Each takes a call of restic.
+/// The number of backups whose size is computed, of those for which the store has none. Each takes a call of restic.
 const MEASURED_BACKUPS: usize = 3;
 /// The part of a store that is read before old backups are deleted. restic chooses its files at random.
 const READ_BACK_BYTES: u64 = 512 << 20;
@@ -210,11 +210,20 @@ impl<'a> Restic<'a> {
         )
     }
 
-    /// Computes the sizes that the newest of these backups lack. A damaged backup stays without one.
-    pub async fn measure(&self, snapshots: &mut [Snapshot]) {
-        for snapshot in snapshots.iter_mut().rev().take(MEASURED_BACKUPS).filter(|it| it.size_bytes().is_none()) {
-            snapshot.measured_bytes = self.size_of(&snapshot.id).await.ok();
+    /// Computes the newest sizes that are missing. The last good backup needs one however many small ones follow it.
+    /// Continues after an error, and returns the first: a small backup may then pass for a good one.
+    pub async fn measure(&self, snapshots: &mut [Snapshot]) -> Option<Error> {
+        let mut first_error = None;
+        for snapshot in snapshots.iter_mut().rev().filter(|it| it.size_bytes().is_none()).take(MEASURED_BACKUPS) {
+            match self.size_of(&snapshot.id).await {
+                Ok(bytes) => snapshot.measured_bytes = Some(bytes),
+                Err(error) => {
+                    let text = format!("the size of the backup {:.8} cannot be read: {:.300}", snapshot.id, error.text);
+                    first_error = first_error.or(Some(Error { text, ..error }));
+                }
+            }
         }
+        first_error
     }
 
     /// Starts a backup of a directory, or without one of standard input. `reads_all`: it is not compared with an earlier one.

@@ -39,7 +39,7 @@ pub(super) async fn run(
         if restore.snapshot.is_empty() {
             leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;
-            restic.measure(&mut snapshots).await;
+            measure(job, &restic, &mut snapshots).await;
         }
         let wanted = Wanted {
             volume: &restore.volume,
@@ -88,6 +88,13 @@ pub(super) async fn run(
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,
+    }
+}
+
+/// An earlier backup that is damaged must not prevent the restore of a good one, so this only warns.
+async fn measure(job: &Job<'_>, restic: &Restic<'_>, snapshots: &mut [Snapshot]) {
+    if let Some(error) = restic.measure(snapshots).await {
+        job.warn(&format!("check the data: the backup may be far smaller than earlier ones, since {}", error.text));
     }
 }
 

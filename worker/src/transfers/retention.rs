@@ -19,9 +19,11 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     job.note("comparing it with earlier backups");
     let mut snapshots = list(job, restic, name).await?;
+    let mut size_error = restic.measure(&mut snapshots).await;
     // A new id would end the download of a restore that has chosen this backup.
     if !order.is_store_read && record_size(job, restic, &snapshots).await {
         snapshots = list(job, restic, name).await?;
+        size_error = restic.measure(&mut snapshots).await;
     }
     // The agent that has made the backup may have been of an earlier version.
     let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).map(Snapshot::stored) else {
@@ -52,6 +54,11 @@ pub(super) async fn run(
     }
     expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
     read_back::check(job, restic).await?;
+    // The store is sound, so the next backup can tell whether this one is small.
+    if let Some(error) = size_error {
+        postpone(job, &error.text);
+        return Ok(());
+    }
     job.note("deleting old backups");
     match restic.prune(&expired).await {
         Err(error) if is_locked(&error) => postpone(job, &error.text),
@@ -60,7 +67,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Returns the backups with the sizes that a comparison needs.
+/// Returns the backups, the new one with the size that restic has reported.
 async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snapshot>, Error> {
     let mut snapshots = restic.snapshots(name).await?;
     let saved = job.progress();
@@ -70,7 +77,6 @@ async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snap
     {
         new.measured_bytes = Some(saved.done_bytes);
     }
-    restic.measure(&mut snapshots).await;
     Ok(snapshots)
 }
 

@@ -5,6 +5,7 @@
 mod crash;
 mod fake_runtime;
 mod node;
+mod retention;
 mod scenario;
 
 use std::fs;

@@ -77,6 +77,14 @@ impl Node {
         Some(read_files(&dir))
     }
 
+    /// Returns the variables that make the node's directory a store.
+    pub fn store_environment(&self) -> Vec<String> {
+        // The script `restic` next to this file comes first.
+        let path = format!("PATH={}/tests/transfers:/usr/bin:/bin", env!("CARGO_MANIFEST_DIR"));
+        let store = format!("RESTIC_REPOSITORY={}", self.dir.path().display());
+        vec![path, store]
+    }
+
     /// Carries out the orders of these transfers. Never returns.
     pub async fn run(&self, transfers: &Transfers) {
         let runtimes = Runtimes::new([self.runtime.clone() as Arc<dyn Runtime>]);

@@ -15,7 +15,7 @@ use tonic::transport::Server;
 use crate::crash::{Crash, Life, run_agent};
 use crate::node::{Files, Node, files, write_files};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 const LIMITS: Limits = Limits {
     handshake_timeout: TIMEOUT,
     max_handshakes: 64,
@@ -151,9 +151,6 @@ impl Scenario {
     }
 
     fn restore_order(&self) -> RestoreOrder {
-        // The script `restic` next to this file comes first.
-        let path = format!("PATH={}/tests/transfers:/usr/bin:/bin", env!("CARGO_MANIFEST_DIR"));
-        let store = format!("RESTIC_REPOSITORY={}", self.source.dir.path().display());
-        RestoreOrder { environment: vec![path, store], volume: "db".into(), ..RestoreOrder::default() }
+        RestoreOrder { environment: self.source.store_environment(), volume: "db".into(), ..RestoreOrder::default() }
     }
 }

@@ -1,0 +1,59 @@
+//! The last phase of a backup, in a store that has not recorded the size of its first backup.
+
+use std::fs;
+
+use goat_proto::v1::transfer_order::Work;
+use goat_proto::v1::{BackupOrder, BackupSettings, TransferOrder, TransferOrders, TransferReport};
+use goat_worker::transfers::Transfers;
+use serde_json::json;
+
+use crate::crash::{Crash, run_agent};
+use crate::node::Node;
+use crate::scenario::{ID, TIMEOUT};
+
+/// Whether `--keep-last 1` deletes a first backup of 100 bytes after later ones with these sizes.
+fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
+    let node = Node::new();
+    let store = node.dir.path();
+    let time = "2020-01-01T00:00:00Z";
+    let mut list = vec![json!({ "id": first_id, "time": time })];
+    for (number, bytes) in later_bytes.iter().enumerate() {
+        let tags = [format!("bytes={bytes}"), format!("transfer={ID}")];
+        list.push(json!({ "id": number.to_string(), "time": time, "tags": tags }));
+    }
+    fs::write(store.join("list"), json!(list).to_string()).expect("written");
+    fs::write(store.join("_data"), [0_u8; 100]).expect("written");
+    let settings = Some(BackupSettings { method: "stop".into(), keep_last: 1, ..BackupSettings::default() });
+    let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
+    let order = TransferOrder {
+        id: ID.to_string(),
+        phase: "finishing".into(),
+        volumes: vec!["db".into()],
+        work: Some(Work::Backup(backup)),
+        ..TransferOrder::default()
+    };
+    let transfers = Transfers::default();
+    transfers.set_orders(TransferOrders { orders: vec![order] });
+    let mut reports = transfers.reports();
+    let has_ended = |report: &TransferReport| report.is_complete || !report.error.is_empty();
+    run_agent(Crash::Never, async {
+        let ended = tokio::time::timeout(TIMEOUT, reports.wait_for(|all| all.get(&ID).is_some_and(has_ended)));
+        tokio::select! {
+            ended = ended => assert!(ended.is_ok(), "the phase ends"),
+            () = node.run(&transfers) => unreachable!("an agent continues"),
+        }
+    });
+    assert_eq!(reports.borrow()[&ID].error, "");
+    fs::read_to_string(store.join("forgotten")).is_ok_and(|arguments| arguments.contains(first_id))
+}
+
+#[test]
+fn a_good_backup_without_a_recorded_size_outlasts_many_small_ones() {
+    assert!(!is_deleted("first", &[1; 4]));
+    assert!(is_deleted("first", &[100; 4]));
+}
+
+#[test]
+fn no_backup_is_deleted_while_a_size_cannot_be_read() {
+    assert!(!is_deleted("unreadable", &[1]));
+}
