@@ -125,7 +125,8 @@ impl Transfers {
     /// Returns the sizes of some volumes, as an encoded `VolumeSizes`.
     pub async fn measure_volumes(&self, mut names: Vec<String>) -> Result<Vec<u8>, String> {
         names.retain(|name| is_volume_name(name));
-        Ok(prost::Message::encode_to_vec(&sizes::measure(self.machine()?, &names).await))
+        let sizes = sizes::measure(self.machine()?, &names).await.map_err(|error| error.text)?;
+        Ok(prost::Message::encode_to_vec(&sizes))
     }
 
     /// Returns a tar archive of a volume.

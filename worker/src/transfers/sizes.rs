@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use goat_proto::v1::VolumeSizes;
 
-use super::job::{Machine, blocking};
+use super::job::{Error, Machine, blocking};
 
 /// A user waits for the answer, and a volume may have millions of files.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -15,13 +15,12 @@ const TIME_LIMIT: Duration = Duration::from_secs(2);
 const BLOCK_BYTES: u64 = 512;
 
 /// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
-/// does not hide all others.
-pub(super) async fn measure(machine: &Machine, names: &[String]) -> VolumeSizes {
+/// does not hide all others. Fails if Docker does, since a volume without a size counts as a large and sound one.
+pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<VolumeSizes, Error> {
     let end = Instant::now() + TIME_LIMIT;
     let mut sizes = VolumeSizes::default();
     for (index, name) in names.iter().enumerate().take_while(|_| Instant::now() < end) {
-        let Ok(found) = machine.volumes().find_volume(name).await else { continue };
-        let Some(volume) = found else {
+        let Some(volume) = machine.volumes().find_volume(name).await? else {
             sizes.absent.push(name.clone());
             continue;
         };
@@ -35,7 +34,7 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> VolumeSizes 
             sizes.bytes.insert(name.clone(), bytes);
         }
     }
-    sizes
+    Ok(sizes)
 }
 
 /// Follows no link, and counts a file with several names once. `None` after the deadline, or if the directory cannot be read.
