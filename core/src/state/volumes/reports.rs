@@ -2,7 +2,7 @@
 //!
 //! | the worker has found | effect |
 //! | --- | --- |
-//! | a volume of its former identity, by the volume's label or the node's name | the row moves to the worker |
+//! | a volume of its [former identity](super::former_rows) | the row moves to the worker |
 //! | a volume that is recorded for it | the row is confirmed, and gets the life that the worker has recorded |
 //! | an unknown volume with the label of this cluster, as after a restore | a new row; a spare one if another node has the volume |
 //! | a spare copy that was [used last](super::last_use) | tasks use it from now on, unless some use another already |
@@ -54,11 +54,8 @@ fn effect_of_path(state: &State, node: &Node, found: &FoundVolume, service: &str
 fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<Effect> {
     // A worker that has joined again with a new id takes over the row of its former identity.
     let is_own_creation = found.creator == Some(node.id);
-    let is_former = |row: &&Volume| {
-        let is_same_machine = found.creator == Some(row.node) || row.node_name == node.name;
-        row.node != node.id && is_same_machine && state.is_node_gone(row.node)
-    };
-    if !is_own_creation && let Some(former) = state.volumes.copies(found.name.clone()).find(is_former) {
+    let former = if is_own_creation { None } else { volumes::former_rows::find(state, node, found) };
+    if let Some(former) = former.filter(|row| state.is_node_gone(row.node)) {
         return Some(Effect::TakeOver(former.clone()));
     }
     // A recorded volume is now known to exist.
@@ -72,7 +69,7 @@ fn effect_of_volume(state: &State, node: &Node, found: &FoundVolume) -> Option<E
     // A volume without a creator is not this cluster's.
     let creator = found.creator?;
     // Several workers may share a Docker daemon, so the volume of a node that may return stays that node's.
-    if is_own_creation || state.is_node_gone(creator) { Some(Effect::Add) } else { None }
+    if is_own_creation || (state.is_node_gone(creator) && former.is_none()) { Some(Effect::Add) } else { None }
 }
 
 /// Returns the life of a recorded volume after a report. The node knows best: a task that was taken to start empty may have found

@@ -1,0 +1,79 @@
+//! Workers that join again as new nodes, after moves and restores have left several copies.
+
+use goat_core::model::NodeId;
+use goat_core::model::backup::BackupMethod;
+use goat_core::model::transfer::TransferPhase;
+use goat_core::model::volume::FoundVolume;
+use goat_core::state::command::Action;
+
+use super::backups::{restore, with_schedule};
+use super::{DB, SOURCE, TARGET, advance_to, home, lose, running, start_move};
+use crate::support::{Leader, Registration};
+use crate::volumes::mounting;
+
+fn join(leader: &mut Leader, number: u64, name: &str) -> NodeId {
+    leader.register(Registration { name: name.into(), ..Registration::current(number) })
+}
+
+/// Returns the volume as it is on the disk of the node that has created it.
+fn disk_of(leader: &Leader, node: NodeId) -> FoundVolume {
+    let row = leader.state.volumes().get("data", node).expect("the node has a copy");
+    FoundVolume {
+        name: "data".into(),
+        creator: Some(node),
+        life: row.life,
+        last_use: row.last_use,
+        ..FoundVolume::default()
+    }
+}
+
+fn report(leader: &mut Leader, node: NodeId, disk: &FoundVolume) {
+    leader.done(Action::ReportVolumes { node, found: vec![disk.clone()] });
+    leader.run_workers();
+}
+
+fn finish(leader: &mut Leader) {
+    advance_to(leader, TransferPhase::Done);
+    leader.run_workers();
+}
+
+fn moved() -> Leader {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    finish(&mut leader);
+    leader
+}
+
+#[test]
+fn a_worker_does_not_take_over_the_row_of_a_lost_disk_with_its_name() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    lose(&mut leader, SOURCE);
+    let mut node = join(&mut leader, 11, "w1");
+    leader.done(restore(node, true));
+    finish(&mut leader);
+    let disk = disk_of(&leader, node);
+    for number in [12, 13] {
+        lose(&mut leader, node);
+        node = join(&mut leader, number, "w1");
+        for _ in 0..2 {
+            report(&mut leader, node, &disk);
+            assert_eq!(home(&leader), node);
+        }
+    }
+}
+
+#[test]
+fn machines_that_exchange_their_names_keep_their_copies() {
+    let mut leader = moved();
+    let [old, new] = [SOURCE, TARGET].map(|node| disk_of(&leader, node));
+    lose(&mut leader, SOURCE);
+    lose(&mut leader, TARGET);
+    let with_old = join(&mut leader, 11, "w2");
+    report(&mut leader, with_old, &old);
+    assert_eq!(leader.nodes_of(DB), [].into());
+    let with_new = join(&mut leader, 12, "w1");
+    report(&mut leader, with_new, &new);
+    report(&mut leader, with_old, &old);
+    assert_eq!(leader.nodes_of(DB), [with_new].into());
+    assert!(leader.state.volumes().get("data", with_old).is_some_and(|row| row.is_spare));
+}
