@@ -112,10 +112,11 @@ impl Volumes {
                 // The slot's history may be too short to tell which copy was left last.
                 all = self.latest_spares(&name);
             }
-            let own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
+            let mut own = earlier_nodes(state, task).find_map(|node| all.iter().copied().find(|row| row.node == node));
             // A global service that reads the volume has created an empty one on every other node.
             if all.iter().any(|row| !row.is_untied) {
                 all.retain(|row| !row.is_untied);
+                own = own.filter(|row| !is_left_to_readers(state, task, row));
             }
             let rows = own.map_or(all, |own| vec![own]);
             Some(VolumeHome {
@@ -150,6 +151,12 @@ impl State {
     pub(crate) fn guards_data_of(&self, service: &Service) -> bool {
         self.format() >= SAFETY_FORMAT && service.created_at_ms >= self.meta.data_guarded_since_ms
     }
+}
+
+/// Whether a slot has left an untied copy for a node that is gone. Its data may have a new node, which the slot has never had.
+fn is_left_to_readers(state: &State, task: &Task, copy: &Volume) -> bool {
+    copy.is_untied
+        && earlier_nodes(state, task).take_while(|node| *node != copy.node).any(|node| state.is_node_gone(node))
 }
 
 fn location(state: &State, row: &Volume) -> String {

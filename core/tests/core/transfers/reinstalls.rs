@@ -1,9 +1,9 @@
 //! Workers that join again as new nodes, after moves and restores have left several copies.
 
-use goat_core::model::NodeId;
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::model::volume::FoundVolume;
+use goat_core::model::{Mode, NodeId, ServiceSpec};
 use goat_core::state::command::Action;
 
 use super::backups::{restore, with_schedule};
@@ -76,4 +76,22 @@ fn machines_that_exchange_their_names_keep_their_copies() {
     report(&mut leader, with_old, &old);
     assert_eq!(leader.nodes_of(DB), [with_new].into());
     assert!(leader.state.volumes().get("data", with_old).is_some_and(|row| row.is_spare));
+}
+
+fn start_global_reader(leader: &mut Leader) {
+    let mut reader = ServiceSpec { name: "reader".into(), mode: Mode::Global, ..mounting("data", 1) };
+    reader.mounts[0].read_only = true;
+    leader.start(2, reader);
+}
+
+#[test]
+fn a_slot_does_not_return_to_the_earlier_copy_that_a_reader_uses() {
+    let mut leader = moved();
+    start_global_reader(&mut leader);
+    let disk = disk_of(&leader, TARGET);
+    lose(&mut leader, TARGET);
+    let node = join(&mut leader, 11, "w2");
+    leader.run_workers();
+    report(&mut leader, node, &disk);
+    assert_eq!(leader.nodes_of(DB), [node].into());
 }
