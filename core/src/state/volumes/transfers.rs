@@ -224,11 +224,11 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     // The data keeps its age on the new node.
     let created_at_ms = used.iter().map(|row| row.created_at_ms).min().unwrap_or(apply.now_ms);
     let life = used.iter().find_map(|row| row.life);
-    // A restore in place replaces only that node's files, so the copies of other nodes stay in use.
-    let is_in_place = used.iter().any(|row| row.node == node);
-    if !is_in_place {
-        let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
-        for row in used {
+    // A restore in place replaces only that node's files, so the copies of other nodes stay in use, unless they are lost.
+    let in_place = used.iter().find(|row| row.node == node).cloned();
+    let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
+    for row in used {
+        if in_place.as_ref().is_none_or(|filled| replaces_lost_copy(apply.state, filled, &row)) {
             let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, is_diverged, ..row };
             volumes::put(apply.state, apply.rows, left);
         }
@@ -242,6 +242,13 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
         apply.rows,
         Volume { life, last_use, is_marked, ..Volume::confirmed(name.to_owned(), node, node_name, created_at_ms) },
     );
+}
+
+/// Whether a copy that was filled in place stands for one whose node is down or removed. A global service may have created it empty.
+fn replaces_lost_copy(state: &State, filled: &Volume, other: &Volume) -> bool {
+    let is_lost = other.node != filled.node && state.node(other.node).is_none_or(|node| node.state == NodeState::Down);
+    let is_awaited = filled.is_untied && !other.is_untied;
+    state.format() >= LIVES_FORMAT && is_lost && (is_awaited || other.node_name == filled.node_name)
 }
 
 fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {

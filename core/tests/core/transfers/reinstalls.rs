@@ -95,3 +95,13 @@ fn a_slot_does_not_return_to_the_earlier_copy_that_a_reader_uses() {
     report(&mut leader, node, &disk);
     assert_eq!(leader.nodes_of(DB), [node].into());
 }
+
+#[test]
+fn a_restore_into_the_empty_copy_of_a_reader_takes_the_place_of_the_lost_one() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    start_global_reader(&mut leader);
+    lose(&mut leader, SOURCE);
+    leader.done(restore(TARGET, true));
+    finish(&mut leader);
+    assert_eq!(leader.nodes_of(DB), [TARGET].into());
+}
