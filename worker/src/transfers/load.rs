@@ -34,16 +34,12 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     }
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
     let task = job.machine.command_task(order).await?;
-    let mut argv = order.command.clone();
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
-    if has_count {
-        argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
-    }
     tokio::fs::File::create(&started).await?.sync_all().await?;
     // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
     job.machine.set_life(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
     job.note("loading the dump");
-    pass(job, &task, argv, dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
+    pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
     job.machine.set_life(name, job.progress().life.parse().ok()).await;
     Ok(())
 }
@@ -51,13 +47,16 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
 async fn pass(
     job: &Job<'_>,
     task: &TaskMeta,
-    argv: Vec<String>,
+    mut argv: Vec<String>,
     mut dump: tokio::fs::File,
     has_count: bool,
 ) -> Result<(), Error> {
+    let mut errors = ErrorOutput::of_command(&argv);
+    let mut output = ErrorOutput::of_standard_output(&argv);
+    if has_count {
+        argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
+    }
     let mut command = job.machine.start_command(task, argv).await?;
-    let mut errors = ErrorOutput::default();
-    let mut output = ErrorOutput::of_standard_output();
     let streams = command.streams();
     let write = async {
         let bytes = tokio::io::copy(&mut dump, &mut streams.input).await?;

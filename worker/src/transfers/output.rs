@@ -36,6 +36,67 @@ const HARMLESS: [(&str, &str); 4] = [
     ("error:  current user cannot be dropped", ""),
     ("mysqldump: error: 'access denied", "when trying to dump tablespaces"),
 ];
+/// The beginnings of the replies, other than `ERR`, with which Redis rejects a command. A word such as `OOM` alone may be a user's.
+const REDIS_REJECTIONS: [&str; 13] = [
+    "NOAUTH Authentication",
+    "WRONGPASS invalid",
+    "NOPERM ",
+    "WRONGTYPE Operation",
+    "OOM command not allowed",
+    "READONLY You can't",
+    "MISCONF ",
+    "BUSYKEY Target",
+    "EXECABORT Transaction",
+    "CLUSTERDOWN ",
+    "CROSSSLOT Keys",
+    "NOREPLICAS Not",
+    "NOSCRIPT No",
+];
+/// The beginnings of lines with which redis-cli reports a server that takes no commands yet.
+const REDIS_UNREADY: [&str; 6] = [
+    "Could not connect to Redis",
+    "Could not connect to Valkey",
+    "LOADING Redis is",
+    "LOADING Valkey is",
+    "BUSY Redis is",
+    "BUSY Valkey is",
+];
+/// Programs that unpack a dump. They also write statistics and harmless warnings after their name.
+const DECODERS: [&str; 16] = [
+    "gzip",
+    "gunzip",
+    "zcat",
+    "pigz",
+    "unpigz",
+    "bzip2",
+    "bunzip2",
+    "bzcat",
+    "xz",
+    "unxz",
+    "xzcat",
+    "zstd",
+    "unzstd",
+    "zstdcat",
+    "base64",
+    "/*stdin*\\",
+];
+/// Parts of a line, in lower case, with which a decoder rejects its input.
+const BAD_INPUT: [&str; 14] = [
+    " not in gzip format",
+    " not a bzip2 file",
+    " format not recognized",
+    " unsupported format",
+    " unrecognized format",
+    " invalid ",
+    "xz magic",
+    " unexpected end",
+    " ends unexpectedly",
+    " corrupted ",
+    " truncated input",
+    " short read",
+    " crc error",
+    " error ",
+];
 
 #[derive(Debug, Default)]
 pub(super) struct ErrorOutput {
@@ -46,6 +107,27 @@ pub(super) struct ErrorOutput {
     failures: u64,
     /// Standard output may have rows and results, so only the beginnings of its lines count.
     is_standard_output: bool,
+    /// Whether the command is known to have no branch or loop, in which it could try a format or wait for its server.
+    is_unconditional: bool,
+}
+
+fn has_condition(command: &[String]) -> bool {
+    let script = command.join(" ").replace("|| exit", "");
+    let ends_block = |part: &str| matches!(part.split_whitespace().next(), Some("fi" | "done"));
+    script.contains("||") || script.split([';', '\n']).any(ends_block)
+}
+
+/// Whether a line reports a failure that a script may expect, and handle.
+fn reports_failed_attempt(line: &str) -> bool {
+    let is_bad_input = line.split_once(':').is_some_and(|(program, message)| {
+        let is_decoder = |name: &&str| {
+            program.trim_end().strip_suffix(*name).is_some_and(|dir| dir.is_empty() || dir.ends_with('/'))
+        };
+        DECODERS.iter().any(is_decoder)
+            && !message.contains("Broken pipe")
+            && BAD_INPUT.iter().any(|text| message.to_lowercase().contains(text))
+    });
+    is_bad_input || REDIS_UNREADY.iter().any(|start| line.starts_with(start))
 }
 
 fn reports_failure(line: &str) -> bool {
@@ -66,8 +148,12 @@ fn reports_failure(line: &str) -> bool {
 }
 
 impl ErrorOutput {
-    pub fn of_standard_output() -> Self {
-        Self { is_standard_output: true, ..Self::default() }
+    pub fn of_command(command: &[String]) -> Self {
+        Self { is_unconditional: !has_condition(command), ..Self::default() }
+    }
+
+    pub fn of_standard_output(command: &[String]) -> Self {
+        Self { is_standard_output: true, ..Self::of_command(command) }
     }
 
     pub fn add(&mut self, bytes: &[u8]) {
@@ -85,7 +171,11 @@ impl ErrorOutput {
     fn end_line(&mut self) {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         let may_report = !self.is_standard_output || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
-        if may_report && reports_failure(&line) {
+        let is_rejection = REDIS_REJECTIONS.iter().any(|start| line.starts_with(start));
+        if is_rejection
+            || (may_report && reports_failure(&line))
+            || (self.is_unconditional && reports_failed_attempt(&line))
+        {
             self.failures += 1;
             self.first_failure.get_or_insert(line);
         }
@@ -161,7 +251,7 @@ mod tests {
     #[test]
     fn standard_output_fails_a_load_only_by_the_beginning_of_a_line() {
         let is_failure = |line: &str| {
-            let mut output = ErrorOutput::of_standard_output();
+            let mut output = ErrorOutput::of_standard_output(&[]);
             output.add(line.as_bytes());
             output.check("load", 0).is_err()
         };
@@ -175,6 +265,48 @@ mod tests {
                 .into_iter()
                 .any(is_failure)
         );
+    }
+
+    fn fails(script: &str, line: &str) -> [bool; 2] {
+        let command = ["sh", "-c", script].map(String::from);
+        [ErrorOutput::of_command(&command), ErrorOutput::of_standard_output(&command)].map(|mut output| {
+            output.add(line.as_bytes());
+            output.check("load", 0).is_err()
+        })
+    }
+
+    #[test]
+    fn input_that_a_decoder_or_redis_rejects_fails_a_load() {
+        for line in [
+            "gunzip: invalid magic",
+            "gzip: stdin: not in gzip format",
+            "gzip: stdin: unexpected end of file",
+            "zcat: no gzip/bzip2/xz magic",
+            "bunzip2: (stdin) is not a bzip2 file.",
+            "/usr/bin/xz: (stdin): File format not recognized",
+            "xz: corrupted data",
+            "zstd: /*stdin*\\: unsupported format ",
+            "/*stdin*\\ : Read error (39) : premature end ",
+            "base64: invalid input",
+            "NOAUTH Authentication required.",
+            "Could not connect to Redis at 127.0.0.1:6379: Connection refused",
+        ] {
+            assert_eq!(fails("unpack | load --if-exists || exit 1; echo done", line), [true; 2], "{line}");
+        }
+    }
+
+    #[test]
+    fn remarks_of_decoders_and_attempts_that_a_script_handles_fail_no_load() {
+        for (script, line) in [
+            ("gunzip | head", "gzip: stdout: Broken pipe"),
+            ("gunzip | psql", "gzip: stdin: decompression OK, trailing garbage ignored"),
+            ("unzstd -v | psql", "/*stdin*\\           : 48888 bytes"),
+            ("load", "LOADING the dump\nOOM score adjusted\nrows: 0 invalid of 9"),
+            ("cat >d; (zcat d || cat d) | psql", "gzip: d: not in gzip format"),
+            ("until redis-cli -e ping; do sleep 1; done; redis-cli", "LOADING Redis is loading the dataset in memory"),
+        ] {
+            assert_eq!(fails(script, line), [false; 2], "{line}");
+        }
     }
 
     #[test]
