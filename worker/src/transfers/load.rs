@@ -70,8 +70,7 @@ async fn pass(
     let (written, read) = tokio::join!(write, read);
     read?;
     job.set_progress(|progress| progress.output = errors.tail());
-    errors.check("load", command.exit_code().await?)?;
-    output.check("load", 0)?;
+    errors.check_with(&mut output, "load", command.exit_code().await?)?;
     let dump_bytes =
         written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))?;
     if has_count { check_count(&output.tail(), dump_bytes) } else { Ok(()) }

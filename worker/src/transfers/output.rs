@@ -191,11 +191,31 @@ impl ErrorOutput {
         self.tail().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
+    /// Returns the end of the output. If that lacks the first error, the error replaces its beginning.
+    fn reason(&self) -> String {
+        let text = self.text();
+        match &self.first_failure {
+            Some(first) if !self.tail().contains(first.trim()) => {
+                format!("{first} ... {}", text.chars().skip(first.chars().count()).collect::<String>())
+            }
+            _ if text.is_empty() => "it has printed no reason".into(),
+            _ => text,
+        }
+    }
+
+    /// Checks both outputs of a command, and quotes the one that has the reason.
+    pub fn check_with(&mut self, standard: &mut Self, what: &str, code: i32) -> Result<(), Error> {
+        let own = self.check(what, code);
+        let other = standard.check(what, code);
+        let has_reason = self.failures > 0 || (standard.failures == 0 && !self.tail().is_empty());
+        if has_reason { own } else { other }
+    }
+
     /// Fails unless a command of a user has ended with 0, and has reported no failure.
     pub fn check(&mut self, what: &str, code: i32) -> Result<(), Error> {
         self.end_line();
         if code != 0 {
-            return Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}{code}: {}", self.text())));
+            return Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}{code}: {}", self.reason())));
         }
         let Some(first) = &self.first_failure else { return Ok(()) };
         let errors =
@@ -307,6 +327,22 @@ mod tests {
         ] {
             assert_eq!(fails(script, line), [false; 2], "{line}");
         }
+    }
+
+    #[test]
+    fn a_failed_load_has_its_reason_from_either_output() {
+        let reason = |stderr: &str, stdout: &str, code| {
+            let mut errors = ErrorOutput::default();
+            let mut output = ErrorOutput::of_standard_output(&[]);
+            errors.add(stderr.as_bytes());
+            output.add(stdout.as_bytes());
+            errors.check_with(&mut output, "load", code).expect_err("it has failed").text
+        };
+        assert!(reason("", "wrong format", 1).ends_with("1: wrong format"));
+        assert!(reason("wrong format", "SET", 1).ends_with("1: wrong format"));
+        assert!(reason("a warning", "ERR syntax", 0).ends_with(": ERR syntax"));
+        assert!(reason("", "", 1).ends_with("1: it has printed no reason"));
+        assert!(reason(&format!("ERROR: first\n{}", "detail\n".repeat(400)), "", 3).contains("3: ERROR: first ... "));
     }
 
     #[test]
