@@ -17,6 +17,12 @@ use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
 use crate::rows::non_empty;
 
+/// The programs of a load that only writes files.
+const FILE_PROGRAMS: [&str; 18] = [
+    "cat", "cd", "chmod", "chown", "cp", "dd", "gunzip", "gzip", "mkdir", "mv", "rm", "set", "sync", "tar", "tee",
+    "xz", "zcat", "zstd",
+];
+
 pub(super) async fn stored(client: &Client, name: &str) -> Result<Option<VolumeBackups>, Failure> {
     Ok(client.list_backup_settings().await?.volumes.into_iter().find(|row| row.volume == name))
 }
@@ -60,6 +66,11 @@ pub async fn set(
     client.unary(request, TransfersClient::set_backups).await.map(drop)
 }
 
+fn warn_about_kept_load(command: &[String]) {
+    let line = shlex::try_join(command.iter().map(String::as_str)).unwrap_or_default();
+    print_stderr(&format!("warning: the load command stays `{line}`; --load changes it"));
+}
+
 pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), Failure> {
     let client = &context.client;
     let name = args.name.clone();
@@ -72,6 +83,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         named(client.list_volumes().await?, &name, None)?;
     }
     let has_new_dump = args.dump.as_ref().is_some_and(|command| command.0 != known.dump_command);
+    args.load.iter().for_each(|command| warn_about_load(&name, &command.0));
     let (method, dump_command, dump_service) = match args.dump {
         Some(command) => (DUMP_METHOD.into(), command.0, args.service.unwrap_or(known.dump_service)),
         None if args.stop || args.pause => {
@@ -84,7 +96,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         None => (known.method, known.dump_command, known.dump_service),
     };
     if args.load.is_none() && has_new_dump && !known.load_command.is_empty() {
-        print_stderr(&format!("warning: the load command stays `{}`; --load changes it", known.load_command.join(" ")));
+        warn_about_kept_load(&known.load_command);
     }
     let known_load = if method == DUMP_METHOD { known.load_command } else { Vec::new() };
     let store = store_of(args.store, known.store.clone(), &name)?;
@@ -127,10 +139,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     };
     let started = client.unary(request, TransfersClient::back_up_volume).await?;
     transfer::finish(context, started, &args.wait).await?;
-    if !args.wait.wait.detach {
-        warn_about_unstored(client, &name, &settings).await?;
-    }
-    Ok(())
+    if args.wait.wait.detach { Ok(()) } else { warn_about_unstored(client, &name, &settings).await }
 }
 
 async fn forget(context: &CommandContext, args: &BackupArgs) -> Result<(), Failure> {
@@ -143,9 +152,41 @@ async fn forget(context: &CommandContext, args: &BackupArgs) -> Result<(), Failu
 }
 
 /// A pipe has the exit code of its last program, such as gzip, whatever has happened to the dump.
-pub fn warn_about_pipe(name: &str, command: &[String]) {
+fn has_unchecked_pipe(command: &[String]) -> bool {
     let has_pipe = command.iter().any(|word| word.replace("||", "").contains('|'));
-    if has_pipe && command.iter().all(|word| !word.contains("pipefail")) {
+    has_pipe && command.iter().all(|word| !word.contains("pipefail"))
+}
+
+/// Whether no program of a command could pass the data to a server.
+fn only_writes_files(command: &[String]) -> bool {
+    let script = match command {
+        [shell, .., flag, script] if shell.ends_with("sh") && flag.ends_with('c') => script.replace(">&", ">"),
+        _ => command.join(" "),
+    };
+    let mut programs = script.split(['|', '&', ';', '\n']).filter_map(|part| {
+        let mut words = part.split([' ', '>', '<']).filter_map(|word| word.rsplit('/').next());
+        words.find(|word| !["", "exec", "busybox"].contains(word))
+    });
+    !command.is_empty() && programs.all(|program| FILE_PROGRAMS.contains(&program))
+}
+
+/// Warns of a load that may succeed without bringing the data back.
+pub fn warn_about_load(name: &str, command: &[String]) {
+    if has_unchecked_pipe(command) {
+        print_stderr(&format!(
+            "warning: the load of {name} has a pipe, so one that breaks off may count as loaded; run it with `bash -o pipefail -c`"
+        ));
+    }
+    if only_writes_files(command) {
+        print_stderr(&format!(
+            "warning: the load of {name} only writes files while its task runs; a server such as Redis ignores them, and \
+             overwrites them when it stops; back up such a server with --stop"
+        ));
+    }
+}
+
+pub fn warn_about_pipe(name: &str, command: &[String]) {
+    if has_unchecked_pipe(command) {
         print_stderr(&format!(
             "warning: the dump of {name} has a pipe, so one that breaks off may be saved; run it with `bash -o pipefail -c`, or \
              leave out the compression, which restic does itself"
@@ -334,4 +375,24 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
     };
     let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"];
     context.out.list(&rows, to_json, &header, row)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_is_doubtful_with_an_unchecked_pipe_or_without_a_client() {
+        for (line, expected) in [
+            ("sh -c 'gunzip | psql'", (true, false)),
+            ("bash -o pipefail -c 'gunzip | psql'", (false, false)),
+            ("sh -c 'cat >/data/new 2>&1 && mv /data/new /data/dump.rdb'", (false, true)),
+            ("/bin/busybox dd of=/data/dump.rdb", (false, true)),
+            ("sh -c 'cat >/tmp/dump && pg_restore /tmp/dump || exit'", (false, false)),
+            ("", (false, false)),
+        ] {
+            let command = shlex::split(line).expect("its quotes are closed");
+            assert_eq!((has_unchecked_pipe(&command), only_writes_files(&command)), expected, "{line}");
+        }
+    }
 }

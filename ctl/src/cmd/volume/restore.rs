@@ -39,6 +39,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         None if new_name.is_some() || to.is_some() => Vec::new(),
         None => stored_load_command(context, &name, &snapshot, &row, &store).await?,
     };
+    backup::warn_about_load(&name, &load_command);
     if !load_command.is_empty() && new_name.is_none() {
         let volumes = context.client.list_volumes().await?;
         if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
