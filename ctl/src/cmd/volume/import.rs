@@ -203,7 +203,8 @@ impl<W: Write> Packer<W> {
                 )?;
             }
         } else if found.is_symlink() {
-            self.archive.append_link(&mut header, name, path.read_link().map_err(named(path))?)?;
+            let target = path.read_link().map_err(named(path))?;
+            append_symlink(&mut self.archive, &mut header, name, target.as_os_str().as_encoded_bytes())?;
         } else if !found.is_file() {
             print_stderr(&format!("warning: {} is a socket, a pipe or a device, and is left out", path.display()));
         } else if let Some(first) = self.first_names.get(&(found.dev(), found.ino())) {
@@ -227,6 +228,24 @@ impl<W: Write> Packer<W> {
     }
 }
 
+/// Keeps each byte of the target. `Builder::append_link` drops repeated slashes and `/.`.
+fn append_symlink(
+    archive: &mut Builder<impl Write>,
+    header: &mut Header,
+    name: &Path,
+    target: &[u8],
+) -> io::Result<()> {
+    let room = header.as_old().linkname.len();
+    if target.len() > room {
+        let mut long = Header::new_gnu();
+        long.set_entry_type(EntryType::GNULongLink);
+        long.set_size(target.len() as u64 + 1);
+        archive.append_data(&mut long, "@LongLink", target.chain(io::repeat(0).take(1)))?;
+    }
+    header.set_link_name_literal(&target[..target.len().min(room)])?;
+    archive.append_data(header, name, io::empty())
+}
+
 /// Passes what is written to the upload.
 struct PartSender(mpsc::Sender<Bytes>);
 
@@ -245,6 +264,19 @@ impl Write for PartSender {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_target_of_a_link_is_imported_byte_for_byte() {
+        for target in ["http://h//p".to_owned(), "a/./b/.".to_owned(), "a///".repeat(25), "a///".repeat(26)] {
+            let dir = tempfile::tempdir().expect("created");
+            std::os::unix::fs::symlink(&target, dir.path().join("l".repeat(120))).expect("linked");
+            let mut packed = Vec::new();
+            Source::Directory { root: dir.path().to_owned(), owner: None }.write_to(&mut packed).expect("packed");
+            let mut archive = Archive::new(&packed[..]);
+            let link = archive.entries().expect("opened").nth(1).expect("it follows the root").expect("read");
+            assert_eq!(link.link_name_bytes().as_deref(), Some(target.as_bytes()));
+        }
+    }
 
     #[test]
     fn an_archive_is_copied_whole_and_refused_wherever_it_is_cut() {
