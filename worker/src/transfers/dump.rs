@@ -29,7 +29,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     let mut command = job.machine.start_command(&task, argv).await?;
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
-    let mut errors = ErrorOutput::default();
+    let mut errors = ErrorOutput::of_command(&order.command);
     let mut held = Vec::new();
     while let Some(chunk) = command.streams().output.try_next().await? {
         if chunk.is_stderr {

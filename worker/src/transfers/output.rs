@@ -111,6 +111,13 @@ pub(super) struct ErrorOutput {
     is_unconditional: bool,
 }
 
+/// Whether the command itself calls a decoder or a client of Redis. A script in the image may have any branch.
+fn names_tool(command: &[String]) -> bool {
+    let mut words =
+        command.iter().flat_map(|word| word.split(|letter: char| !letter.is_alphanumeric() && letter != '-'));
+    words.any(|word| DECODERS.contains(&word) || word == "redis-cli" || word == "valkey-cli")
+}
+
 fn has_condition(command: &[String]) -> bool {
     let script = command.join(" ").replace("|| exit", "");
     let ends_block = |part: &str| matches!(part.split_whitespace().next(), Some("fi" | "done"));
@@ -149,7 +156,7 @@ fn reports_failure(line: &str) -> bool {
 
 impl ErrorOutput {
     pub fn of_command(command: &[String]) -> Self {
-        Self { is_unconditional: !has_condition(command), ..Self::default() }
+        Self { is_unconditional: names_tool(command) && !has_condition(command), ..Self::default() }
     }
 
     pub fn of_standard_output(command: &[String]) -> Self {
@@ -311,7 +318,7 @@ mod tests {
             "NOAUTH Authentication required.",
             "Could not connect to Redis at 127.0.0.1:6379: Connection refused",
         ] {
-            assert_eq!(fails("unpack | load --if-exists || exit 1; echo done", line), [true; 2], "{line}");
+            assert_eq!(fails("zcat | load --if-exists || exit 1; echo done", line), [true; 2], "{line}");
         }
     }
 
@@ -321,7 +328,8 @@ mod tests {
             ("gunzip | head", "gzip: stdout: Broken pipe"),
             ("gunzip | psql", "gzip: stdin: decompression OK, trailing garbage ignored"),
             ("unzstd -v | psql", "/*stdin*\\           : 48888 bytes"),
-            ("load", "LOADING the dump\nOOM score adjusted\nrows: 0 invalid of 9"),
+            ("/load.sh", "gzip: d: not in gzip format"),
+            ("redis-cli", "LOADING the dump\nOOM score adjusted\nrows: 0 invalid of 9"),
             ("cat >d; (zcat d || cat d) | psql", "gzip: d: not in gzip format"),
             ("until redis-cli -e ping; do sleep 1; done; redis-cli", "LOADING Redis is loading the dataset in memory"),
         ] {

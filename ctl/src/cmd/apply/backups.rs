@@ -72,7 +72,10 @@ impl BackupChanges {
 
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
         for (name, settings) in &self.changes {
-            settings.iter().for_each(|settings| backup::warn_about_pipe(name, &settings.dump_command));
+            if let Some(settings) = settings {
+                backup::warn_about_pipe(name, &settings.dump_command);
+                backup::warn_about_load(name, &settings.load_command);
+            }
             backup::set(client, name, settings.clone(), false).await?;
         }
         Ok(())
