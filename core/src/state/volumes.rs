@@ -153,10 +153,11 @@ impl State {
     }
 }
 
-/// Whether a slot has left an untied copy for a node that is gone. Its data may have a new node, which the slot has never had.
+/// Whether the slot or its data has left an untied copy. The data may now be on a node that the slot has never had.
 fn is_left_to_readers(state: &State, task: &Task, copy: &Volume) -> bool {
-    copy.is_untied
-        && earlier_nodes(state, task).take_while(|node| *node != copy.node).any(|node| state.is_node_gone(node))
+    let is_later = |row: &Volume| !row.is_spare && !row.is_untied && row.last_use > copy.last_use;
+    let was_replaced = copy.last_use.0 > 0 && state.volumes.copies(copy.name.clone()).any(is_later);
+    copy.is_untied && (was_replaced || earlier_nodes(state, task).next() != Some(copy.node))
 }
 
 fn location(state: &State, row: &Volume) -> String {

@@ -2,8 +2,8 @@
 //! have had several disks, and two machines may join again under each other's names.
 
 use crate::codec::LIVES_FORMAT;
-use crate::model::volume::FoundVolume;
-use crate::model::{Node, Version, Volume};
+use crate::model::volume::{FoundVolume, split_path_record};
+use crate::model::{Node, NodeId, Volume};
 use crate::state::State;
 
 /// Returns the row of another node that describes a volume which `node` has reported. That other node may still return.
@@ -16,18 +16,37 @@ pub(super) fn find<'a>(state: &'a State, node: &Node, found: &FoundVolume) -> Op
         return gone.find(|row| is_of_creator(row) || has_name(row));
     }
     let own = state.volumes.get(&found.name, node.id);
-    let own_use = own.map_or(Version(0), |row| row.last_use);
+    // A global service gives the node an untied row before its first report.
+    let own_tied = own.filter(|row| !row.is_untied);
+    let has_last_task = |row: &&Volume| found.last_use.0 > 0 && row.last_use == found.last_use;
+    if own_tied.as_ref().is_some_and(has_last_task) {
+        return None;
+    }
 
-    // The volume itself names its last task, or else its creator. The node keeps a row that was chosen after that one.
-    let of_last_task = others().find(|row| found.last_use.0 > 0 && row.last_use == found.last_use);
-    if let Some(row) = of_last_task.or_else(|| others().find(is_of_creator)) {
-        return (row.last_use >= own_use).then_some(row);
+    // The volume names its last task, or else its creator, or else the life that a reader has begun. Tasks of one plan share a token.
+    let has_life = |row: &Volume| row.life == found.life;
+    let of_last_task = others()
+        .filter(has_last_task)
+        .max_by_key(|row| (!row.is_untied, is_of_creator(row), has_life(row), has_name(row)));
+    let is_unused = found.last_use.0 == 0 && found.life.is_some();
+    let of_reader = others().find(|row| is_unused && row.is_untied && row.last_use.0 == 0 && has_life(row));
+    if let Some(row) = of_last_task.or_else(|| others().find(is_of_creator)).or(of_reader) {
+        // The node keeps a row that was chosen after that one.
+        return own_tied.is_none_or(|own| row.last_use >= own.last_use).then_some(row);
     }
 
     // If the node's own row describes the volume, other rows with its name are those of lost disks.
-    let has_own_life = own.is_some_and(|row| row.life.is_some() && row.life == found.life);
-    if own_use.0 > 0 || has_own_life {
+    if own.is_some_and(|row| row.last_use.0 > 0 || has_life(row)) {
         return None;
     }
-    gone.filter(has_name).max_by_key(|row| (row.life == found.life, row.last_use, !row.is_spare))
+    gone.filter(has_name).max_by_key(|row| (has_life(row), row.last_use, !row.is_spare))
+}
+
+impl State {
+    /// Whether a node will take over the row of a reported volume, once the node of that row is gone.
+    pub fn has_former_row(&self, node: NodeId, found: &FoundVolume) -> bool {
+        let may_have =
+            self.format() >= LIVES_FORMAT && found.creator != Some(node) && split_path_record(&found.name).is_none();
+        may_have && self.node(node).is_some_and(|node| find(self, node, found).is_some())
+    }
 }

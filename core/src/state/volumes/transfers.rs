@@ -244,9 +244,9 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     );
 }
 
-/// Whether a copy that was filled in place stands for one whose node is down or removed. A global service may have created it empty.
+/// Whether a copy that was filled in place stands for one whose node does not respond. A global service may have created it empty.
 fn replaces_lost_copy(state: &State, filled: &Volume, other: &Volume) -> bool {
-    let is_lost = other.node != filled.node && state.node(other.node).is_none_or(|node| node.state == NodeState::Down);
+    let is_lost = other.node != filled.node && state.node(other.node).is_none_or(|node| node.state != NodeState::Ready);
     let is_awaited = filled.is_untied && !other.is_untied;
     state.format() >= LIVES_FORMAT && is_lost && (is_awaited || other.node_name == filled.node_name)
 }

@@ -105,3 +105,24 @@ fn a_restore_into_the_empty_copy_of_a_reader_takes_the_place_of_the_lost_one() {
     finish(&mut leader);
     assert_eq!(leader.nodes_of(DB), [TARGET].into());
 }
+
+#[test]
+fn the_empty_copy_of_a_reader_does_not_pass_for_the_data_under_another_name() {
+    let mut leader = running(mounting("data", 1));
+    start_global_reader(&mut leader);
+    let [data, empty] = [SOURCE, TARGET].map(|node| disk_of(&leader, node));
+    lose(&mut leader, TARGET);
+    let reinstalled = join(&mut leader, 11, "w2");
+    report(&mut leader, reinstalled, &empty);
+    lose(&mut leader, SOURCE);
+    let with_data = join(&mut leader, 12, "w3");
+    leader.run_workers();
+    report(&mut leader, with_data, &data);
+    assert!(leader.state.has_former_row(with_data, &data));
+
+    lose(&mut leader, reinstalled);
+    let with_empty = join(&mut leader, 13, "w1");
+    report(&mut leader, with_empty, &empty);
+    report(&mut leader, with_data, &data);
+    assert_eq!(leader.nodes_of(DB), [with_data].into());
+}

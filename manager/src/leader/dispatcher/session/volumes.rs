@@ -68,7 +68,9 @@ pub(super) async fn propose_news(session: &Session<'_>) -> Result<bool, SessionE
             let part = (state.format() < LIVES_FORMAT && whole.has_records()).then(|| whole.without_records());
             has_open |= part.is_some();
             let found = part.as_ref().unwrap_or(whole);
-            let is_settled = settled_before.contains(found);
+            let awaits_row = state.has_former_row(node, found);
+            has_open |= awaits_row;
+            let is_settled = !awaits_row && settled_before.contains(found);
             let is_empty_path = found.is_empty && split_path_record(&found.name).is_some();
             if !is_settled && is_new_volume(&state, node, found) {
                 news.push(found.clone());
