@@ -89,6 +89,21 @@ def test_an_empty_start_is_not_saved_until_its_data_is_back_or_confirmed(cluster
     assert (rows_of(cluster), life_of(cluster)) == ("rows", first_life)
 
 
+def test_an_older_image_of_the_disk_displaces_no_backup(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "old rows")
+    files = cluster.files("data")
+    image = {path: path.read_bytes() for path in [files / "db", *files.parent.glob("goat-*.json")]}
+    (files / "db").write_text("new rows")
+    back_up(cluster, "--pause", "--keep-last", 1, *store_flags(directory))
+    first_life = life_of(cluster)
+    for path, content in image.items():
+        path.write_bytes(content)
+    expect(cluster.refusal("volume", "backup", "data"), "goatctl volume restore data --force", "--confirm")
+    back_up(cluster, "--confirm")
+    kept, confirmed = cluster.read("volume", "backups", "data")
+    assert kept["life"] == first_life != confirmed["life"]
+
+
 def test_a_backup_that_is_far_smaller_displaces_none(cluster: Cluster, directory: Path) -> None:
     rows = "row\n" * 1_000
     create_database(cluster, rows)

@@ -1,6 +1,7 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
 mod omissions;
+mod rewinds;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +50,7 @@ pub(super) async fn run(
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
         is_confirmed: backup.is_confirmed || life.is_none(),
     };
-    let tags = origin.tags();
+    let tags = || rewinds::count_backup(job, name, &origin);
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             substitutes::check(job.machine, order, name, backup.is_confirmed).await?;
@@ -65,8 +66,9 @@ pub(super) async fn run(
             }
             Ok(())
         }
-        (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags).await,
+        (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Pause) => {
+            let tags = tags().await?;
             let saved = async {
                 pauses::begin(job, name).await?;
                 sync_mapped_files(job, name).await?;
@@ -76,6 +78,7 @@ pub(super) async fn run(
             pauses::end(job.machine, |id| id == job.id).await.and(saved)
         }
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
+            let tags = tags().await?;
             save_dump(job, restic.start_backup(name, &tags, None, true)?, order).await
         }
         _ => {
@@ -95,7 +98,7 @@ pub(super) async fn run(
     result
 }
 
-/// Refuses a store that is locked or damaged, or whose backups are of other data.
+/// Refuses a store that is locked or damaged, or whose backups are of other or newer data.
 async fn open_store(
     job: &Job<'_>,
     restic: &Restic<'_>,
@@ -113,7 +116,7 @@ async fn open_store(
         catalogue(&earlier).check_life(name, origin.life).map_err(Error::permanent)?;
     }
     // Managers that were recovered from a snapshot may have gone back to the copy that a move has left.
-    let last = earlier.iter().rfind(|it| it.stored().life == origin.life && it.stored().cluster == origin.cluster);
+    let last = earlier.iter().rfind(|it| it.is_continued_by(origin));
     let is_unknown = |it: &&Snapshot| backup.known_until_ms > 0 && it.at_ms() > backup.known_until_ms;
     if let Some(newer) = last.filter(is_unknown).filter(|it| !origin.is_confirmed && it.is_of_other_node(origin.node)) {
         return Err(Error::permanent(format!(
@@ -122,6 +125,10 @@ async fn open_store(
              backup {name} --confirm`",
             newer.id
         )));
+    }
+    // Managers that know no lives would never learn of a new one.
+    if life_of(order, name).is_some() {
+        rewinds::check(job, name, origin, &earlier).await?;
     }
     check_store(job, restic, false).await
 }

@@ -80,13 +80,22 @@ impl Machine {
         }
     }
 
-    /// Lets the node report the life of the data that a volume has got, in case its row is given up. The transfer goes on without that.
+    /// Lets the node report the life of the data that a volume has got, in case its row is given up, and gives the copy a new id.
+    /// The transfer goes on without either.
     pub async fn set_life(&self, name: &str, life: Option<LifeId>) {
         if let Some(life) = life
             && let Err(error) = self.volumes().set_life(name, life).await
         {
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }
+        if let Err(error) = self.renew_copy(name).await {
+            warn!(volume = name, error = error.text, "the id of a copy could not be recorded on its node");
+        }
+    }
+
+    async fn renew_copy(&self, name: &str) -> Result<(), Error> {
+        let Some(volume) = self.volumes().find_volume(name).await? else { return Ok(()) };
+        blocking(move || Ok(volume.renew_copy()?)).await
     }
 
     /// Returns the id of this node's cluster.

@@ -7,6 +7,7 @@
 //! | `life=ID` | the life of the volume; without it, the adopted one |
 //! | `transfer=ID` | the transfer that has made it |
 //! | `node=ID` | the node whose copy it has |
+//! | `copy=ID`, `count=N`, `replaces=ID` | the id of that copy, the number of this backup of it, and its former ids |
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
 //! | `extra` | a user has made it next to those of a schedule |
 //! | `other-command` | a dump by hand, with another command than the stored one |

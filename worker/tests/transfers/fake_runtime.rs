@@ -33,7 +33,7 @@ impl FakeRuntime {
     /// Creates an empty volume, or returns the one that exists.
     pub fn add_volume(&self, name: &str, labels: HashMap<String, String>, transfer: Option<TransferId>) -> LocalVolume {
         let create = || {
-            let dir = self.root.join("volumes").join(name);
+            let dir = self.root.join("volumes").join(name).join("_data");
             fs::create_dir_all(&dir).expect("created");
             LocalVolume { dir: Some(dir), labels, transfer, is_unmarked: false, life: None }
         };

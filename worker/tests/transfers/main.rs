@@ -6,6 +6,7 @@ mod crash;
 mod fake_runtime;
 mod node;
 mod retention;
+mod rewinds;
 mod scenario;
 
 use std::fs;

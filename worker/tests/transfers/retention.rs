@@ -3,13 +3,11 @@
 use std::fs;
 
 use goat_proto::v1::transfer_order::Work;
-use goat_proto::v1::{BackupOrder, BackupSettings, TransferOrder, TransferOrders, TransferReport};
-use goat_worker::transfers::Transfers;
+use goat_proto::v1::{BackupOrder, BackupSettings, TransferOrder};
 use serde_json::json;
 
-use crate::crash::{Crash, run_agent};
 use crate::node::Node;
-use crate::scenario::{ID, TIMEOUT};
+use crate::scenario::{ID, error_of};
 
 /// Whether `--keep-last 1` deletes a first backup of 100 bytes after later ones with these sizes.
 fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
@@ -32,18 +30,7 @@ fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
         work: Some(Work::Backup(backup)),
         ..TransferOrder::default()
     };
-    let transfers = Transfers::default();
-    transfers.set_orders(TransferOrders { orders: vec![order] });
-    let mut reports = transfers.reports();
-    let has_ended = |report: &TransferReport| report.is_complete || !report.error.is_empty();
-    run_agent(Crash::Never, async {
-        let ended = tokio::time::timeout(TIMEOUT, reports.wait_for(|all| all.get(&ID).is_some_and(has_ended)));
-        tokio::select! {
-            ended = ended => assert!(ended.is_ok(), "the phase ends"),
-            () = node.run(&transfers) => unreachable!("an agent continues"),
-        }
-    });
-    assert_eq!(reports.borrow()[&ID].error, "");
+    assert_eq!(error_of(&node, order), "");
     fs::read_to_string(store.join("forgotten")).is_ok_and(|arguments| arguments.contains(first_id))
 }
 

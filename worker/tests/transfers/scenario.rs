@@ -15,7 +15,7 @@ use tonic::transport::Server;
 use crate::crash::{Crash, Life, run_agent};
 use crate::node::{Files, Node, files, write_files};
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const LIMITS: Limits = Limits {
     handshake_timeout: TIMEOUT,
     max_handshakes: 64,
@@ -153,4 +153,20 @@ impl Scenario {
     fn restore_order(&self) -> RestoreOrder {
         RestoreOrder { environment: self.source.store_environment(), volume: "db".into(), ..RestoreOrder::default() }
     }
+}
+
+/// Runs an agent for the phase of one order. Returns its error, which is empty after a success.
+pub fn error_of(node: &Node, order: TransferOrder) -> String {
+    let transfers = Transfers::default();
+    transfers.set_orders(TransferOrders { orders: vec![order] });
+    let mut reports = transfers.reports();
+    let has_ended = |report: &TransferReport| report.is_complete || !report.error.is_empty();
+    run_agent(Crash::Never, async {
+        let ended = tokio::time::timeout(TIMEOUT, reports.wait_for(|all| all.get(&ID).is_some_and(has_ended)));
+        tokio::select! {
+            ended = ended => assert!(ended.is_ok(), "the phase ends"),
+            () = node.run(&transfers) => unreachable!("an agent continues"),
+        }
+    });
+    reports.borrow()[&ID].error.clone()
 }

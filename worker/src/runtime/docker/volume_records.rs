@@ -2,6 +2,7 @@
 //!
 //! | file | content |
 //! | --- | --- |
+//! | `goat-copy.json` | the id of this copy and the number of its backups, which show that the disk has gone back |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
@@ -18,11 +19,64 @@ use super::DockerRuntime;
 use super::container::labels;
 use super::daemon::timeouts::{self, call_if_exists};
 use crate::persistence::durable;
-use crate::runtime::Error;
+use crate::runtime::{Error, LocalVolume};
 use crate::task::StartRequest;
 
+const COPY_FILE: &str = "goat-copy.json";
 const LIFE_FILE: &str = "goat-life.json";
 const USE_FILE: &str = "goat-use.json";
+/// Each former id is a tag of every backup.
+const MAX_FORMER_IDS: usize = 4;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CopyRecord {
+    /// Random, and new whenever a transfer fills the volume.
+    pub id: String,
+    /// The number of attempts at a backup with this id, in all stores.
+    pub backups: u64,
+    /// Newest first.
+    pub former_ids: Vec<String>,
+}
+
+impl CopyRecord {
+    fn new() -> Self {
+        Self { id: format!("{:016x}", rand::random::<u64>()), backups: 0, former_ids: Vec::new() }
+    }
+}
+
+/// Access to the record of the copy. These functions block.
+impl LocalVolume {
+    fn copy_path(&self) -> Option<PathBuf> {
+        self.dir.as_ref().map(|dir| dir.with_file_name(COPY_FILE))
+    }
+
+    /// `None` if the record is missing or cannot be read.
+    pub(crate) fn copy_record(&self) -> Option<CopyRecord> {
+        durable::read(&self.copy_path()?).ok().flatten()
+    }
+
+    /// Raises the number of backups. Returns the record only if it is on the disk.
+    pub(crate) fn count_backup(&self) -> Option<CopyRecord> {
+        let mut record = self.copy_record().unwrap_or_else(CopyRecord::new);
+        record.backups = record.backups.saturating_add(1);
+        if let Err(error) = durable::write(&self.copy_path()?, &record) {
+            warn!(%error, "a backup could not be counted on its node");
+            return None;
+        }
+        Some(record)
+    }
+
+    /// Gives the copy a new id, or none if the disk is full.
+    pub(crate) fn renew_copy(&self) -> Result<(), Error> {
+        let Some(path) = self.copy_path() else { return Ok(()) };
+        let mut record = CopyRecord::new();
+        if let Some(before) = self.copy_record() {
+            record.former_ids = std::iter::once(before.id).chain(before.former_ids).take(MAX_FORMER_IDS).collect();
+        }
+        let renewed = durable::write(&path, &record).or_else(|_| durable::remove(&path));
+        renewed.map_err(|error| Error::agent(error.to_string()))
+    }
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 struct LifeRecord {
@@ -113,6 +167,13 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest)
     Ok(())
 }
 
+async fn write_use(runtime: &DockerRuntime, dir: &Path, record: UseRecord) -> Result<(), Error> {
+    write(runtime, dir.with_file_name(USE_FILE), record).await?;
+    // An image of the disk from before the first backup needs the id of the copy, too.
+    let path = dir.with_file_name(COPY_FILE);
+    if path.exists() { Ok(()) } else { write(runtime, path, CopyRecord::new()).await }
+}
+
 /// Records a task that is about to start. It starts without the record if the disk is full, or the agent cannot write Docker's files.
 pub(super) async fn record_use(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let Some(cluster) = request.cluster.filter(|_| request.records_use) else { return Ok(()) };
@@ -121,7 +182,7 @@ pub(super) async fn record_use(runtime: &DockerRuntime, request: &StartRequest) 
     for name in &names {
         if let Some(volume) = inspect(runtime, name).await?
             && let Some(dir) = plain_dir(&volume)
-            && let Err(error) = write(runtime, dir.with_file_name(USE_FILE), record).await
+            && let Err(error) = write_use(runtime, dir, record).await
         {
             warn!(volume = name, %error, "the use of a volume could not be recorded on its node");
         }

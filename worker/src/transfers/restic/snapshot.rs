@@ -15,6 +15,9 @@ const METHOD_TAG: &str = "method=";
 const LIFE_TAG: &str = "life=";
 const TRANSFER_TAG: &str = "transfer=";
 const NODE_TAG: &str = "node=";
+const COPY_TAG: &str = "copy=";
+const COUNT_TAG: &str = "count=";
+const FORMER_COPY_TAG: &str = "replaces=";
 const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
 const EXTRA_TAG: &str = "extra";
@@ -71,6 +74,13 @@ impl Origin<'_> {
     }
 }
 
+/// Returns the tags that [`Snapshot::is_ahead_of`] reads.
+pub(in crate::transfers) fn copy_tags(id: &str, backups: u64, former_ids: &[String]) -> Vec<String> {
+    let mut tags = vec![format!("{COPY_TAG}{id}"), format!("{COUNT_TAG}{backups}")];
+    tags.extend(former_ids.iter().map(|former| format!("{FORMER_COPY_TAG}{former}")));
+    tags
+}
+
 impl Snapshot {
     /// Returns the backups of a list, oldest first.
     pub(super) fn parse(list: &str) -> Result<Vec<Self>, Error> {
@@ -106,6 +116,19 @@ impl Snapshot {
 
     pub fn is_of_other_node(&self, own: NodeId) -> bool {
         self.value(NODE_TAG).parse::<NodeId>().is_ok_and(|node| node != own)
+    }
+
+    /// Whether a new backup has the same life and cluster.
+    pub fn is_continued_by(&self, origin: &Origin<'_>) -> bool {
+        let stored = self.stored();
+        stored.life == origin.life && stored.cluster == origin.cluster
+    }
+
+    /// Whether this backup is of a later state of the copy that has this id and this number of backups.
+    pub fn is_ahead_of(&self, copy: &str, backups: u64) -> bool {
+        let has_higher_count = self.value(COUNT_TAG).parse::<u64>().is_ok_and(|count| count > backups);
+        let is_replaced = self.tags.iter().any(|tag| tag.strip_prefix(FORMER_COPY_TAG) == Some(copy));
+        is_replaced || (self.value(COPY_TAG) == copy && has_higher_count)
     }
 
     pub fn has_other_command(&self) -> bool {

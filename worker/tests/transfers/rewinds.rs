@@ -1,0 +1,83 @@
+//! Backups of a volume whose record goes back, as with an older image of the disk.
+
+use std::fs;
+use std::path::PathBuf;
+
+use goat_core::model::LifeId;
+use goat_core::model::backup::empty_start_text;
+use goat_proto::v1::transfer_order::Work;
+use goat_proto::v1::{BackupOrder, BackupSettings, TransferOrder};
+use serde_json::json;
+
+use crate::crash::Crash;
+use crate::node::Node;
+use crate::scenario::{ID, Kind, Phase, Scenario, error_of};
+
+fn fill(scenario: &Scenario) {
+    scenario.phase.set(Phase::Preparing);
+    assert_eq!(scenario.run(Crash::Never).result, Some(Ok(())));
+}
+
+fn record_path(node: &Node) -> PathBuf {
+    node.dir.path().join("volumes/db/goat-copy.json")
+}
+
+fn run_phase(node: &Node, phase: &str) -> String {
+    let settings = Some(BackupSettings { method: "stop".into(), ..BackupSettings::default() });
+    let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
+    let order = TransferOrder {
+        id: ID.to_string(),
+        phase: phase.into(),
+        volumes: vec!["db".into()],
+        lives: [("db".into(), LifeId::ADOPTED.to_string())].into(),
+        work: Some(Work::Backup(backup)),
+        ..TransferOrder::default()
+    };
+    error_of(node, order)
+}
+
+/// Makes a backup, which becomes the only one in the store.
+fn back_up(node: &Node) {
+    assert_eq!(run_phase(node, "preparing"), "");
+    assert_eq!(run_phase(node, "copying"), "");
+    let tags = fs::read_to_string(node.dir.path().join("tags")).expect("read");
+    let tags: Vec<&str> = tags.trim().split(',').collect();
+    let list = json!([{ "id": "last", "time": "2020-01-01T00:00:00Z", "tags": tags }]);
+    fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
+}
+
+#[test]
+fn a_disk_from_before_the_last_backup_is_not_saved_until_it_is_restored() {
+    for is_filled_after_image in [false, true] {
+        let scenario = Scenario::new(Kind::Restore, true);
+        let node = &scenario.target;
+        fill(&scenario);
+        let image = fs::read(record_path(node)).expect("read");
+        if is_filled_after_image {
+            fill(&scenario);
+        }
+        back_up(node);
+        fs::write(record_path(node), image).expect("written");
+        for _ in 0..2 {
+            assert_eq!(run_phase(node, "preparing"), empty_start_text("db"));
+        }
+        fill(&scenario);
+        back_up(node);
+    }
+}
+
+#[test]
+fn neither_a_lost_attempt_nor_an_unusable_record_stops_backups() {
+    let node = Scenario::new(Kind::Restore, true).target;
+    back_up(&node);
+    assert_eq!(run_phase(&node, "copying"), "");
+    back_up(&node);
+    fs::write(record_path(&node), "damaged").expect("written");
+    back_up(&node);
+    fs::remove_file(record_path(&node)).expect("removed");
+    // Even root cannot replace a directory by a file.
+    fs::create_dir(record_path(&node)).expect("created");
+    back_up(&node);
+    fs::remove_dir(record_path(&node)).expect("removed");
+    back_up(&node);
+}
