@@ -19,7 +19,7 @@ pub enum SecretRequest {
     Create {
         secret: u64,
     },
-    /// Updates a service so that it has only this secret, besides its sent files.
+    /// Updates a service so that it has only this secret and its sent files.
     Mount {
         secret: u64,
         service: u64,

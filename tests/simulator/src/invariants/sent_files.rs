@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | other files need other tasks | a version of a spec always has the same archive, also when a rollback restores it |
 //! | a rollback has its files | the archive of each revision in the history is stored, and so is that of each placed task |
-//! | files are merged in the update | a node is told of an update if its task replaces other files, and never in a rollback |
+//! | files are merged in the update | a node is notified of an update if its task replaces other files, and never in a rollback |
 
 use std::collections::BTreeMap;
 
