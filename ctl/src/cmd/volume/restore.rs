@@ -47,7 +47,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
             check_dump(&read_store(context, &name, None, store.clone()).await?, lost, &snapshot)?;
             check_empty_start(lost, &volumes, force)?;
             check_wants_task(context, lost).await?;
-            start_empty(context, lost, &wait).await?;
+            start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
         }
     }
     let request = RestoreVolumeRequest {
@@ -117,6 +117,11 @@ async fn stored_load_command(
     Ok(known.load_command.clone())
 }
 
+/// Returns the earlier copies on removed nodes. No command reaches their files, but tasks would wait for them.
+fn removed_spares<'a>(volumes: &'a [Volume], name: &str) -> Vec<&'a Volume> {
+    volumes.iter().filter(|it| it.name == name && it.is_spare && it.node_state.is_empty()).collect()
+}
+
 /// Refuses to give up a lost volume without the user's word, or if its tasks would still not start.
 fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(), Failure> {
     let Volume { name, node, .. } = lost;
@@ -128,15 +133,26 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             "if that machine is off, add --force: a task then starts empty on another node, and loads the dump",
         ));
     }
+    let removed = removed_spares(volumes, name);
+    let spares: Vec<&Volume> =
+        volumes.iter().filter(|it| it.name == *name && it.is_spare && !removed.contains(it)).collect();
+    if let Some(on) = spares.iter().find(|it| it.node_state == "down").map(|it| &it.node) {
+        return Err(Failure::failed(format!("{on} has an earlier copy of {name}, so no task would start empty"))
+            .with_hint(format!(
+                "{on} is down: start it, or give up that copy with `goatctl volume rm {name} --node {on} --forget`; \
+                 then repeat this command"
+            )));
+    }
     // Tasks would start with that copy, and the dump would be loaded over older data.
-    if let several @ [_, _, ..] = &super::nodes_with_spares(volumes, name)[..] {
+    if spares.len() > 1 {
+        let several: Vec<&str> = spares.iter().map(|it| it.node.as_str()).collect();
         return Err(Failure::failed(format!("{} have earlier copies of {name}, so no task would start empty", several.join(", ")))
             .with_hint(format!(
                 "one may be newer than the dump: save each with `goatctl volume export {name} FILE.tar --node NODE`, delete those \
                  that you do not want with `goatctl volume rm {name} --node NODE --force`, and repeat this command"
             )));
     }
-    if let Some(spare) = volumes.iter().find(|other| other.name == *name && other.is_spare) {
+    if let Some(spare) = spares.first() {
         let on = &spare.node;
         let removal = format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost)");
         let hint = if spare.is_older_than_backup {
@@ -145,8 +161,14 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
                  {name} {name}-{on}.tar --node {on}`; then delete it with {removal}, and repeat this command"
             )
         } else {
+            // Tasks would wait for a removed node whose copy was used later.
+            let first: Vec<_> = removed
+                .iter()
+                .map(|it| format!("goatctl volume rm {name} --node {} --forget && ", it.node_id))
+                .collect();
+            let first = first.concat();
             format!(
-                "that copy may have data that the dump lacks: `goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
+                "that copy may have data that the dump lacks: `{first}goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
                  or save it with `goatctl volume export {name} {name}.tar --node {on}`, and delete it with {removal}"
             )
         };
@@ -204,12 +226,27 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
     Ok(())
 }
 
-/// Gives up a lost copy, and waits until its services run with an empty one.
-async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFlags) -> Result<(), Failure> {
+/// Gives up a lost copy and those on removed nodes, and waits until its services run with an empty one.
+async fn start_empty(
+    context: &CommandContext,
+    lost: &Volume,
+    removed: &[&Volume],
+    flags: &ConvergeFlags,
+) -> Result<(), Failure> {
     let Volume { name, node, node_id, services, .. } = lost.clone();
     print_stderr(&format!("giving up {name} on {node}; {} starts empty, and then loads the dump", services.join(", ")));
     let repetition = steps::repeat(context, &services).await?;
     steps::name_completed(context, &name, &repetition.others).await?;
+    // These go first: a repeated command comes here only while the lost copy has its record.
+    for spare in removed {
+        print_stderr(&format!(
+            "giving up the earlier copy of {name} on the removed node {}; its files stay",
+            spare.node
+        ));
+        let request =
+            ForgetVolumeRequest { request_id: new_request_id(), name: name.clone(), node_id: spare.node_id.clone() };
+        context.client.unary(request, Control::forget_volume).await?;
+    }
     let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
     context.client.unary(request, Control::forget_volume).await?;
     let started = async {
@@ -223,7 +260,12 @@ async fn start_empty(context: &CommandContext, lost: &Volume, flags: &ConvergeFl
          finds its data there, and a load would replace that"
     );
     match started.await.map_err(|failure| failure.with_hint(&hint))? {
-        WaitOutcome::Reached => check_has_not_returned(context, lost).await,
+        WaitOutcome::Reached => {
+            for copy in [lost].iter().chain(removed) {
+                check_has_not_returned(context, copy).await?;
+            }
+            Ok(())
+        }
         WaitOutcome::Detached => Err(Failure::failed("interrupted before a task had started").with_hint(hint)),
     }
 }
@@ -242,4 +284,31 @@ async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Resu
         .with_hint("check that data: it may be newer than the dump; repeating the command replaces it"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_copies_on_members_hold_up_a_dump() {
+        let copy = |node: &str, state: &str| Volume {
+            name: "data".into(),
+            node: node.into(),
+            node_id: format!("id-{node}"),
+            node_state: state.into(),
+            is_spare: node != "a",
+            ..Volume::default()
+        };
+        let lost = copy("a", "");
+        let volumes = [lost.clone(), copy("c", ""), Volume { name: "other".into(), ..copy("c", "") }];
+        assert_eq!(removed_spares(&volumes, "data"), [&volumes[1]]);
+        assert_eq!(check_empty_start(&lost, &volumes, true), Ok(()));
+        assert!(check_empty_start(&lost, &volumes, false).is_err());
+        for (state, remedy) in [("ready", "--node id-c --forget && "), ("down", "--node b --forget`")] {
+            let refusal = check_empty_start(&lost, &[copy("c", ""), copy("b", state)], true).unwrap_err().to_string();
+            assert!(refusal.contains("b has an earlier copy") && refusal.contains(remedy), "{refusal}");
+            assert_eq!(refusal.contains("export"), state == "ready");
+        }
+    }
 }
