@@ -2,7 +2,7 @@
 
 use goat_core::model::{Mode, ServiceSpec, UpdateState};
 use goat_proto::convert::{ModeName, WireEnum};
-use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply};
+use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply, Task};
 
 use super::images::ImageResolver;
 use super::{changed_mounts, last_output, run_args, second_writers};
@@ -15,7 +15,7 @@ use crate::option_names::with_option_names;
 use crate::output::{age, local_time, or_dash};
 use crate::rows::{ServicePage, ServiceRow, is_job, name_of, spec_of};
 use crate::spec::SpecFlags;
-use crate::wait::{Change, ChangeKind, ConvergenceWait, WaitOutcome, wait};
+use crate::wait::{Change, ChangeKind, CompletionWait, ConvergenceWait, WaitOutcome, wait};
 
 pub async fn run(context: &CommandContext, args: RunArgs) -> Result<(), Failure> {
     let mut words = args.words;
@@ -139,11 +139,30 @@ pub(super) async fn wait_for_convergence(
 ) -> Result<(WaitOutcome, Option<Service>), Failure> {
     let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet).await;
     condition.warnings.iter().for_each(|warning| crate::exit::print_stderr(&format!("warning: {warning}")));
-    match (outcome, condition.failed_task()) {
+    let outcome = with_last_output(context, outcome, condition.failed_task()).await?;
+    Ok((outcome, condition.service))
+}
+
+/// Waits until a service that runs once has completed. A failure includes the last output of the failed task.
+pub(super) async fn wait_for_completion(
+    context: &CommandContext,
+    mut condition: CompletionWait,
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, 0, flags.wait.quiet).await;
+    with_last_output(context, outcome, condition.failed_task()).await
+}
+
+async fn with_last_output(
+    context: &CommandContext,
+    outcome: Result<WaitOutcome, Failure>,
+    failed: Option<&Task>,
+) -> Result<WaitOutcome, Failure> {
+    match (outcome, failed) {
         (Err(failure), Some(task)) if failure.exit == Exit::TasksFail => {
             Err(failure.with_detail(&last_output::of(&context.client, task).await))
         }
-        (outcome, _) => Ok((outcome?, condition.service)),
+        (outcome, _) => outcome,
     }
 }
 

@@ -98,13 +98,19 @@ impl WaitCondition for ConvergenceWait {
 pub struct CompletionWait {
     id: String,
     progress: ServiceProgress,
+    failed: Option<Task>,
 }
 
 impl CompletionWait {
     pub fn new(id: &str, name: &str) -> Self {
         let mut progress = ServiceProgress::default();
         progress.name = name.into();
-        Self { id: id.into(), progress }
+        Self { id: id.into(), progress, failed: None }
+    }
+
+    /// The task whose output may explain why the service has not completed.
+    pub const fn failed_task(&self) -> Option<&Task> {
+        self.failed.as_ref()
     }
 }
 
@@ -122,6 +128,9 @@ impl WaitCondition for CompletionWait {
         let is_running = status.service.as_ref().is_some_and(is_run_in_progress);
         let run = status.service.and_then(|service| service.run);
         let run = run.filter(|run| !matches!(run.state(), Some(RunState::Running | RunState::Complete)));
+        let has_failed_run = run.as_ref().is_some_and(|run| run.state() == Some(RunState::Failed));
+        let of_run = status.last_failed.filter(|_| has_failed_run);
+        self.failed = failed.map(|slot| slot.task.clone()).or(of_run);
         let message = match (failed, run) {
             (Some(slot), _) => format!("{name}.{} has not completed: {}", slot.number, slot.problem),
             (_, Some(run)) => format!("{name} has not completed: run {} {} {}", run.number, run.state, run.error),

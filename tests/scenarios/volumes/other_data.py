@@ -170,6 +170,11 @@ def test_a_load_names_the_migration_that_does_not_mount_the_volume(cluster: Clus
     expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, "`goatctl service restart shop-web-pre-start-1`")
 
 
+def test_a_failed_step_shows_its_output(project: Project) -> None:
+    project.write({"web": service(pre_start=[{"command": ["sh", "-c", "echo no such column; exit 1"]}])})
+    expect(project.refusal(), "has not completed", "| no such column")
+
+
 def test_a_new_subpath_has_the_owner_of_its_volume(cluster: Cluster, directory: Path) -> None:
     cluster.goatctl("volume", "import", "data", directory, "--owner", "999:998")
     cluster.create_container_service("db", ":", "--mount", "type=volume,source=data,target=/data,volume-subpath=a/b")

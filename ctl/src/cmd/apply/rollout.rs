@@ -9,14 +9,14 @@ use goat_proto::v1::Service;
 use crate::cli::{ApplyArgs, ConvergeFlags};
 use crate::cmd::removal::wait_removed;
 use crate::cmd::restore::propose_parts;
-use crate::cmd::service::{converged_text, wait_for_convergence};
+use crate::cmd::service::{converged_text, wait_for_completion, wait_for_convergence};
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
 use crate::wait::{
     Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, WaitCondition, WaitOutcome,
-    observe, wait,
+    observe,
 };
 
 /// Attempts if other clients change the services at the same time.
@@ -241,8 +241,8 @@ async fn wait_for_conditions(
     }
     let with = |wanted| conditions.iter().filter(move |(_, on)| *on == wanted).map(|(service, _)| *service);
     for service in with(DependencyCondition::Completed) {
-        let mut condition = CompletionWait::new(&service.id(), &service.name);
-        let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, 0, flags.wait.quiet).await;
+        let condition = CompletionWait::new(&service.id(), &service.name);
+        let outcome = wait_for_completion(context, condition, flags).await;
         progress.record(&service.name, &outcome);
         if outcome? == WaitOutcome::Detached {
             return Ok(WaitOutcome::Detached);

@@ -7,11 +7,11 @@ use goat_proto::v1::{ListTasksRequest, ServiceReply, Volume};
 
 use crate::cli::ConvergeFlags;
 use crate::cmd::restore::current_services;
-use crate::cmd::service::wait_until_converged;
+use crate::cmd::service::{wait_for_completion, wait_until_converged};
 use crate::cmd::update;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::wait::{ChangeKind, CompletionWait, WaitOutcome, wait};
+use crate::wait::{ChangeKind, CompletionWait, WaitOutcome};
 
 /// The restarts that run the steps of `pre_start` again.
 #[derive(Default)]
@@ -45,10 +45,8 @@ pub(super) async fn repeat(context: &CommandContext, names: &[String]) -> Result
 
 impl Repetition {
     pub async fn wait(self, context: &CommandContext, flags: &ConvergeFlags) -> Result<WaitOutcome, Failure> {
-        for mut step in self.steps {
-            if wait(&context.client, &mut step, flags.wait.wait_timeout, 0, flags.wait.quiet).await?
-                == WaitOutcome::Detached
-            {
+        for step in self.steps {
+            if wait_for_completion(context, step, flags).await? == WaitOutcome::Detached {
                 return Ok(WaitOutcome::Detached);
             }
         }
