@@ -63,7 +63,7 @@ fn row(node: &Node) -> Vec<String> {
 
 /// Whether the machine has joined again as a new node with the same name. The old node, which was down, is then renamed
 /// to its ID.
-fn is_replaced(node: &Node) -> bool {
+pub(super) fn is_replaced(node: &Node) -> bool {
     node.state() == Some(NodeState::Down) && node.name.starts_with(&node.id)
 }
 

@@ -16,7 +16,7 @@ use super::findings::Findings;
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
 use crate::cmd::changed_mounts::earlier_copy_warning;
 use crate::cmd::clients::identify;
-use crate::cmd::node::has_docker;
+use crate::cmd::node::{has_docker, is_replaced};
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
 use crate::exit::{Exit, Failure};
@@ -104,6 +104,11 @@ pub async fn check_global(client: &Client, specs: &[&ServiceSpec], findings: &mu
     Ok(())
 }
 
+/// Whether a node counts in a search. The worker that has taken the name of a replaced node answers for its machine.
+fn may_have_volumes(node: &Node) -> bool {
+    has_docker(node) && !is_replaced(node)
+}
+
 async fn search(
     client: &Client,
     stack: &Stack,
@@ -111,7 +116,7 @@ async fn search(
     findings: &mut Findings,
 ) -> Result<Vec<Found>, Failure> {
     let mut nodes = client.list_nodes(None).await?.nodes;
-    nodes.retain(has_docker);
+    nodes.retain(may_have_volumes);
     let answers: Vec<_> =
         stream::iter(&nodes).map(|node| ask(client, node, names)).buffered(PARALLEL_NODES).collect().await;
     let mut found = Vec::new();
@@ -261,6 +266,15 @@ mod tests {
         for (exit, expected) in [(Exit::Unreachable, Some("data")), (Exit::Failed, None)] {
             let attempt = async |is_repeated: bool| if is_repeated { Ok("data") } else { Err(Failure::new(exit, "")) };
             assert_eq!(repeat_while_unreachable(attempt).await.ok(), expected);
+        }
+    }
+
+    #[test]
+    fn a_replaced_node_does_not_count_as_silent() {
+        for (name, counts) in [("w1", true), ("ecv2", false)] {
+            let mut node = Node { id: "ecv2".into(), name: name.into(), state: "down".into(), ..Node::default() };
+            node.inventory.get_or_insert_default().drivers.push("docker".into());
+            assert_eq!(may_have_volumes(&node), counts);
         }
     }
 
