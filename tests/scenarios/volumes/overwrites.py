@@ -93,6 +93,16 @@ def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluste
     cluster.goatctl("volume", "backup", "data", "--monitor", "0")
 
 
+def test_a_load_names_the_file_that_it_has_replaced_under_its_program(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", "exec 3>/data/db; echo rows >&3", "--mount", "data:/data")
+    wait_until("the program has its file", lambda: rows_of(cluster))
+    cluster.goatctl(*backup(directory, *DUMP))
+    for script, is_named in [("cat >/data/db", False), ("rm /data/db; cat >/data/db", True)]:
+        loaded = cluster.attempt("volume", "restore", "data", "--force", "--monitor", "0", "--load", f"sh -c '{script}'")
+        assert loaded.returncode == 0, loaded.stderr
+        assert ('"/data/db" was replaced' in loaded.stderr) == is_named
+
+
 def test_a_volume_that_was_given_up_is_saved_again_when_its_node_returns(cluster: Cluster, directory: Path) -> None:
     create_database(cluster, "--constraint", "node.name==w1")
     cluster.goatctl(*backup(directory, *DUMP))

@@ -2,6 +2,8 @@
 //!
 //! Docker takes all input whether or not the command reads it. If the image has `sh` and `wc`, these count what the command has left.
 
+mod open_files;
+
 use std::path::Path;
 
 use futures::TryStreamExt;
@@ -41,6 +43,14 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
     job.machine.set_life(name, job.progress().life.parse().ok()).await;
+    match open_files::find_replaced(job.machine, name).await {
+        Ok(None) => {}
+        Ok(Some(path)) => job.warn(&format!(
+            "{path:?} was replaced while a program has it open, so that program has the old data and loses its writes; \
+             restart the services of {name} now, with `goatctl service restart`"
+        )),
+        Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
+    }
     Ok(())
 }
 

@@ -1,0 +1,39 @@
+//! Finds files of a volume that were replaced while a program has them open. It then goes on with the old data, and loses its writes.
+
+use std::path::{Path, PathBuf};
+
+use crate::runtime::docker::container_processes;
+use crate::transfers::job::{Error, Machine, blocking};
+
+/// Returns the path of such a file in its container. An agent that cannot see the container's processes finds none.
+pub(super) async fn find_replaced(machine: &Machine, name: &str) -> Result<Option<PathBuf>, Error> {
+    let users = machine.volumes().users_of(name).await?;
+    let Some(dir) = machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(None) };
+    let name = name.to_owned();
+    blocking(move || {
+        let mut replaced = None;
+        let mut examined = None;
+        container_processes(Path::new("/proc"), |pid, container| {
+            let Some(user) = users.iter().find(|user| user.container_id == container) else { return };
+            if replaced.is_some() || examined.replace(pid) == Some(pid) {
+                return;
+            }
+            let exists_again = |path: &PathBuf| {
+                let targets = user.volumes.iter().filter(|(_, volume)| **volume == name);
+                targets
+                    .filter_map(|(target, _)| path.strip_prefix(target).ok())
+                    .any(|inside| dir.join(inside).is_file())
+            };
+            replaced = deleted_files(&format!("/proc/{pid}/fd")).into_iter().find(exists_again);
+        })?;
+        Ok(replaced)
+    })
+    .await
+}
+
+/// The process may end or close its files meanwhile.
+fn deleted_files(descriptors: &str) -> Vec<PathBuf> {
+    let targets =
+        std::fs::read_dir(descriptors).into_iter().flatten().flatten().filter_map(|it| it.path().read_link().ok());
+    targets.filter_map(|target| Some(target.to_str()?.strip_suffix(" (deleted)")?.into())).collect()
+}
