@@ -185,8 +185,19 @@ pub fn warn_about_load(name: &str, command: &[String]) {
     }
 }
 
+/// sqlite3 ends with 0 after damage, and reports it only in the last line of its dump.
+fn hides_end_of_sqlite_dump(command: &[String]) -> bool {
+    let line = command.join(" ").replace("||", "");
+    line.split_once(".dump").is_some_and(|(before, after)| before.contains("sqlite") && after.contains('|'))
+}
+
 pub fn warn_about_pipe(name: &str, command: &[String]) {
-    if has_unchecked_pipe(command) {
+    if hides_end_of_sqlite_dump(command) {
+        print_stderr(&format!(
+            "warning: the pipe in the dump of {name} hides SQLite's report of damage, also with pipefail, so an unusable dump \
+             may displace good ones; leave out the compression, which restic does itself"
+        ));
+    } else if has_unchecked_pipe(command) {
         print_stderr(&format!(
             "warning: the dump of {name} has a pipe, so one that breaks off may be saved; run it with `bash -o pipefail -c`, or \
              leave out the compression, which restic does itself"
@@ -380,6 +391,13 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pipefail_does_not_protect_a_dump_of_sqlite() {
+        let hides = |script: &str| hides_end_of_sqlite_dump(&["sh", "-o", "pipefail", "-c", script].map(String::from));
+        assert!(hides("sqlite3 /data/db .dump | gzip"));
+        assert!(!hides("sqlite3 /data/db .dump || exit") && !hides("cat db.dump | gzip"));
+    }
 
     #[test]
     fn a_load_is_doubtful_with_an_unchecked_pipe_or_without_a_client() {
