@@ -144,10 +144,17 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
     let tree = tree.await?;
     log_step(job.id, "clear");
     let damaged = |error: Error| Error {
-        text: format!(
-            "the backup {:.8} cannot be read: {}; --backup ID restores another, and `restic check --read-data` finds damage",
-            backup.id, error.text
-        ),
+        text: if error.text.contains("no space left on device") {
+            format!(
+                "the node has no space for the backup {:.8}: {}; free some, and repeat the restore",
+                backup.id, error.text
+            )
+        } else {
+            format!(
+                "the backup {:.8} cannot be read: {}; --backup ID restores another, and `restic check --read-data` finds damage",
+                backup.id, error.text
+            )
+        },
         ..error
     };
     let total_bytes = match backup.size_bytes {
