@@ -266,3 +266,15 @@ def test_a_dump_with_another_command_displaces_none_of_the_stack(cluster: Cluste
     for options in ([], ["--dump", "echo schema"]):
         cluster.goatctl("volume", "backup", "shop_data", "--monitor", "0", *options)
     assert len(cluster.read("volume", "backups", "shop_data")) == 2
+
+
+def test_dumps_with_another_command_are_a_series_of_their_own(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, *DUMP, "--schedule", "0 3 29 2 *", "--keep-last", 1))
+    for options in ([], ["--dump", "seq 100"]):
+        cluster.goatctl("volume", "backup", "data", *options)
+    assert len(cluster.read("volume", "backups", "data")) == 2
+    cluster.goatctl("volume", "backup", "data")
+    (cluster.files("data") / "db").write_text("later")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"

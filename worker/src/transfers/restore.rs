@@ -39,6 +39,9 @@ pub(super) async fn run(
         if restore.snapshot.is_empty() {
             leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;
+            // A dump with another command is no measure for a later backup.
+            let last_regular = snapshots.iter().rposition(|it| !it.has_other_command()).unwrap_or(0);
+            snapshots.extract_if(..last_regular, |it| it.has_other_command()).for_each(drop);
             measure(job, &restic, &mut snapshots).await;
         }
         let wanted = Wanted {

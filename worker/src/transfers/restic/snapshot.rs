@@ -161,9 +161,16 @@ pub(in crate::transfers) fn catalogue(snapshots: &[Snapshot]) -> Catalogue {
     Catalogue(snapshots.iter().map(Snapshot::stored).collect())
 }
 
+/// Returns the dumps with another command than the stored one, or all other backups. The former may have only a part of the data,
+/// or far more, so neither series is a measure for the other, or displaces it.
+pub(in crate::transfers) fn series(snapshots: &[Snapshot], has_other_command: bool) -> Catalogue {
+    Catalogue(snapshots.iter().filter(|it| it.has_other_command() == has_other_command).map(Snapshot::stored).collect())
+}
+
 /// Returns the backups as clients see them.
 pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
     let catalogue = catalogue(snapshots);
+    let both = [false, true].map(|has_other_command| series(snapshots, has_other_command));
     let describe = |(snapshot, stored): (&Snapshot, &StoredBackup)| Backup {
         id: stored.id.clone(),
         time: stored.time.clone(),
@@ -172,7 +179,7 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         life: stored.life.to_string(),
         size_bytes: stored.size_bytes,
         has_other_command: snapshot.has_other_command(),
-        is_small: catalogue.larger_before(stored).is_some(),
+        is_small: both[usize::from(snapshot.has_other_command())].larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()
 }
