@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job};
-use super::output::ErrorOutput;
+use super::output::{ErrorOutput, is_redis_rejection};
 use super::spool::Spool;
 
 /// Runs its arguments, and then prints [`END_MARK`].
@@ -17,6 +17,8 @@ const END_MARK: &[u8] = b"goat-end-of-dump\n";
 const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
 /// The end of the output that waits for its check.
 const HELD_BYTES: usize = FAILED_SQLITE_END.len() + END_MARK.len();
+/// The beginning of the output that is checked.
+const FIRST_BYTES: usize = 200;
 
 /// Writes the dump to the spool, and completes that only if the dump is whole.
 pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> Result<(), Error> {
@@ -30,11 +32,13 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
     let mut errors = ErrorOutput::of_command(&order.command);
+    let mut first: Vec<u8> = Vec::new();
     let mut held = Vec::new();
     while let Some(chunk) = command.streams().output.try_next().await? {
         if chunk.is_stderr {
             errors.add(&chunk.data);
         } else {
+            first.extend(chunk.data.iter().take(FIRST_BYTES - first.len()));
             held.extend_from_slice(&chunk.data);
             let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
             spool.append(std::mem::replace(&mut held, end).into()).await?;
@@ -42,8 +46,17 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     }
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check("dump", command.exit_code().await?)?;
+    check_beginning(&first)?;
     spool.append(checked_end(&held, has_mark)?.to_vec().into()).await?;
     spool.complete()
+}
+
+/// redis-cli prints a rejection on its standard output, and ends with 0.
+fn check_beginning(first: &[u8]) -> Result<(), Error> {
+    match String::from_utf8_lossy(first).lines().next().filter(|line| is_redis_rejection(line)) {
+        Some(line) => Err(Error::permanent(format!("the dump begins with a rejection by its server: {line}"))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the end of the dump, without the mark.
@@ -61,6 +74,12 @@ fn checked_end(held: &[u8], has_mark: bool) -> Result<&[u8], Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rejection_by_redis_is_no_dump() {
+        assert!(check_beginning(b"NOAUTH Authentication required.\n\nREDIS0010").is_err());
+        assert!(check_beginning(b"REDIS0010\nNOAUTH Authentication required.").is_ok());
+    }
 
     #[test]
     fn a_dump_is_whole_only_with_its_whole_mark() {

@@ -118,6 +118,10 @@ fn names_tool(command: &[String]) -> bool {
     words.any(|word| DECODERS.contains(&word) || word == "redis-cli" || word == "valkey-cli")
 }
 
+pub(super) fn is_redis_rejection(line: &str) -> bool {
+    REDIS_REJECTIONS.iter().any(|start| line.starts_with(start))
+}
+
 fn has_condition(command: &[String]) -> bool {
     let script = command.join(" ").replace("|| exit", "");
     let ends_block = |part: &str| matches!(part.split_whitespace().next(), Some("fi" | "done"));
@@ -178,7 +182,7 @@ impl ErrorOutput {
     fn end_line(&mut self) {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         let may_report = !self.is_standard_output || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
-        let is_rejection = REDIS_REJECTIONS.iter().any(|start| line.starts_with(start));
+        let is_rejection = is_redis_rejection(&line);
         if is_rejection
             || (may_report && reports_failure(&line))
             || (self.is_unconditional && reports_failed_attempt(&line))
