@@ -25,8 +25,8 @@ use crate::task::StartRequest;
 const COPY_FILE: &str = "goat-copy.json";
 const LIFE_FILE: &str = "goat-life.json";
 const USE_FILE: &str = "goat-use.json";
-/// Each former id is a tag of every backup.
-const MAX_FORMER_IDS: usize = 4;
+/// Each former id is a tag of every backup. A load uses up two.
+const MAX_FORMER_IDS: usize = 16;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CopyRecord {
