@@ -97,7 +97,8 @@ fn check_count(output: &str, dump_bytes: u64) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::permanent(format!(
-        "the load command has read only {} of the dump's {dump_bytes} bytes from its standard input",
+        "the load command has read only {} of the dump's {dump_bytes} bytes from its standard input; to load only a part, \
+         end its script with `&& cat >/dev/null`",
         dump_bytes.saturating_sub(unread_bytes)
     )))
 }
