@@ -278,3 +278,12 @@ def test_dumps_with_another_command_are_a_series_of_their_own(cluster: Cluster, 
     (cluster.files("data") / "db").write_text("later")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert rows_of(cluster) == "rows"
+
+    (cluster.files("data") / "db").write_text("rows" * 10)
+    cluster.goatctl("volume", "backup", "data")
+    (cluster.files("data") / "db").write_text("x")
+    for options in ([], ["--dump", "seq 100"]):
+        cluster.goatctl("volume", "backup", "data", *options)
+        expect(cluster.goatctl("status"), "--confirm")
+    cluster.goatctl("volume", "backup", "data", "--pause")
+    expect(cluster.refusal("volume", "restore", "data", "--force", *DUMP[2:]), "another command")

@@ -37,9 +37,13 @@ pub(super) async fn run(
     let failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
     let has_other_command = snapshots.iter().any(|it| it.id == new.id && it.has_other_command());
     let catalogue = series(&snapshots, has_other_command);
+    // A dump with another command does not end the warning about a small regular one.
+    let regular = series(&snapshots, false);
+    let last_regular = regular.0.iter().rfind(|it| has_other_command && it.life == new.life);
+    let larger = catalogue.larger_before(&new).or_else(|| regular.larger_before(last_regular?));
     job.set_progress(|progress| {
         progress.snapshot = format!("{:.8}", new.id);
-        progress.earlier_bytes = catalogue.larger_before(&new).and_then(|larger| larger.size_bytes).unwrap_or(0);
+        progress.earlier_bytes = larger.and_then(|larger| larger.size_bytes).unwrap_or(0);
     });
     if let Some(size_bytes) = new.size_bytes {
         job.set_bytes(size_bytes, size_bytes);

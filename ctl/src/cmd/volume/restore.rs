@@ -216,11 +216,12 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         is_extra: false,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
-    // As on the worker, a dump with another command is no measure for a later backup.
-    let last_regular = backups.iter().rposition(|it| id.is_empty() && !it.has_other_command).unwrap_or(0);
-    let (earlier, later) = backups.split_at(last_regular);
-    let catalogue = Catalogue(earlier.iter().filter(|it| !it.has_other_command).chain(later).map(stored).collect());
+    let catalogue = Catalogue(backups.iter().map(stored).collect());
     let chosen = catalogue.choose(wanted).map_err(Failure::failed)?;
+    if id.is_empty() && backups.iter().any(|it| it.id == chosen.id && it.has_other_command) {
+        let text = format!("the newest dump, {:.8}, was made by hand with another command", chosen.id);
+        return Err(Failure::failed(text).with_hint("choose one with --backup"));
+    }
     // The list does not say which backups a user has confirmed, so only the node's verdict is certain.
     if id.is_empty() && !chosen.is_confirmed {
         let text = format!("the newest dump, {:.8}, is far smaller than an earlier backup", chosen.id);
