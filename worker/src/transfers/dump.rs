@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job};
-use super::output::{ErrorOutput, is_redis_rejection};
+use super::output::{ErrorOutput, REDIS_UNREADY, is_redis_rejection};
 use super::spool::Spool;
 
 /// Runs its arguments, and then prints [`END_MARK`].
@@ -53,7 +53,12 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
 
 /// redis-cli prints a rejection on its standard output, and ends with 0.
 fn check_beginning(first: &[u8]) -> Result<(), Error> {
-    match String::from_utf8_lossy(first).lines().next().filter(|line| is_redis_rejection(line)) {
+    let is_rejection = |line: &&str| {
+        is_redis_rejection(line)
+            || line.starts_with("ERR Background save")
+            || REDIS_UNREADY.iter().any(|start| line.starts_with(start))
+    };
+    match String::from_utf8_lossy(first).lines().next().filter(is_rejection) {
         Some(line) => Err(Error::permanent(format!("the dump begins with a rejection by its server: {line}"))),
         None => Ok(()),
     }
@@ -78,6 +83,8 @@ mod tests {
     #[test]
     fn a_rejection_by_redis_is_no_dump() {
         assert!(check_beginning(b"NOAUTH Authentication required.\n\nREDIS0010").is_err());
+        assert!(check_beginning(b"LOADING Redis is loading the dataset in memory").is_err());
+        assert!(check_beginning(b"ERR Background save already in progress").is_err());
         assert!(check_beginning(b"REDIS0010\nNOAUTH Authentication required.").is_ok());
     }
 

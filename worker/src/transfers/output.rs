@@ -53,7 +53,7 @@ const REDIS_REJECTIONS: [&str; 13] = [
     "NOSCRIPT No",
 ];
 /// The beginnings of lines with which redis-cli reports a server that takes no commands yet.
-const REDIS_UNREADY: [&str; 6] = [
+pub(super) const REDIS_UNREADY: [&str; 6] = [
     "Could not connect to Redis",
     "Could not connect to Valkey",
     "LOADING Redis is",
