@@ -91,7 +91,10 @@ fn check_count(output: &str, dump_bytes: u64) -> Result<(), Error> {
     // A process that the command has left may write after the count.
     let count = output.lines().rev().find_map(|line| line.strip_prefix(COUNT_PREFIX));
     let Some(unread_bytes) = count.and_then(|count| count.trim().parse::<u64>().ok()) else {
-        return Err(Error::permanent("the output of the load command lacks its end, which may have reported errors"));
+        return Err(Error::permanent(
+            "the output of the load command lacks its end, which may have reported errors; if it leaves a process running, \
+             redirect that one's output",
+        ));
     };
     if unread_bytes < dump_bytes && unread_bytes <= MAX_UNREAD_BYTES {
         return Ok(());

@@ -26,7 +26,7 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(250);
 const PROXY_TIMEOUT: Duration = Duration::from_secs(20);
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `dir` has the proxy's files, and it ends when the file `owner` is deleted.
+/// `dir` has the proxy's files, and it ends when the file `owner` is deleted or gets another content.
 pub(super) async fn run(networks: Networks, program: PathBuf, dir: PathBuf, owner: PathBuf) {
     let routes = &networks.routes;
     loop {
