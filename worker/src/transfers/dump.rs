@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job};
-use super::output::{ErrorOutput, REDIS_UNREADY, is_redis_rejection};
+use super::output::{ErrorOutput, is_redis_rejection, is_redis_unready};
 use super::spool::Spool;
 
 /// Runs its arguments, and then prints [`END_MARK`].
@@ -53,11 +53,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
 
 /// redis-cli prints a rejection on its standard output, and ends with 0.
 fn check_beginning(first: &[u8]) -> Result<(), Error> {
-    let is_rejection = |line: &&str| {
-        is_redis_rejection(line)
-            || line.starts_with("ERR Background save")
-            || REDIS_UNREADY.iter().any(|start| line.starts_with(start))
-    };
+    let is_rejection =
+        |line: &&str| is_redis_rejection(line) || line.starts_with("ERR Background save") || is_redis_unready(line);
     match String::from_utf8_lossy(first).lines().next().filter(is_rejection) {
         Some(line) => Err(Error::permanent(format!("the dump begins with a rejection by its server: {line}"))),
         None => Ok(()),

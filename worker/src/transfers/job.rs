@@ -82,7 +82,7 @@ impl Machine {
 
     /// Lets the node report the life of the data that a volume has got, in case its row is given up, and gives the copy a new id.
     /// The transfer goes on without either.
-    pub async fn set_life(&self, name: &str, life: Option<LifeId>) {
+    pub async fn record_new_data(&self, name: &str, life: Option<LifeId>) {
         if let Some(life) = life
             && let Err(error) = self.volumes().set_life(name, life).await
         {

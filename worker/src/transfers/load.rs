@@ -39,10 +39,10 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
     tokio::fs::File::create(&started).await?.sync_all().await?;
     // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
-    job.machine.set_life(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
+    job.machine.record_new_data(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
-    job.machine.set_life(name, job.progress().life.parse().ok()).await;
+    job.machine.record_new_data(name, job.progress().life.parse().ok()).await;
     match open_files::find_replaced(job.machine, name).await {
         Ok(None) => {}
         Ok(Some(path)) => job.warn(&format!(

@@ -53,7 +53,7 @@ const REDIS_REJECTIONS: [&str; 13] = [
     "NOSCRIPT No",
 ];
 /// The beginnings of lines with which redis-cli reports a server that takes no commands yet.
-pub(super) const REDIS_UNREADY: [&str; 6] = [
+const REDIS_UNREADY: [&str; 6] = [
     "Could not connect to Redis",
     "Could not connect to Valkey",
     "LOADING Redis is",
@@ -122,6 +122,10 @@ pub(super) fn is_redis_rejection(line: &str) -> bool {
     REDIS_REJECTIONS.iter().any(|start| line.starts_with(start))
 }
 
+pub(super) fn is_redis_unready(line: &str) -> bool {
+    REDIS_UNREADY.iter().any(|start| line.starts_with(start))
+}
+
 fn has_condition(command: &[String]) -> bool {
     let script = command.join(" ").replace("|| exit", "");
     let ends_block = |part: &str| matches!(part.split_whitespace().next(), Some("fi" | "done"));
@@ -138,7 +142,7 @@ fn reports_failed_attempt(line: &str) -> bool {
             && !message.contains("Broken pipe")
             && BAD_INPUT.iter().any(|text| message.to_lowercase().contains(text))
     });
-    is_bad_input || REDIS_UNREADY.iter().any(|start| line.starts_with(start))
+    is_bad_input || is_redis_unready(line)
 }
 
 fn reports_failure(line: &str) -> bool {

@@ -241,18 +241,19 @@ async fn start_empty(
     print_stderr(&format!("giving up {name} on {node}; {} starts empty, and then loads the dump", services.join(", ")));
     let repetition = steps::repeat(context, &services).await?;
     steps::name_completed(context, &name, &repetition.others).await?;
+    let forget = |node_id: String| {
+        let request = ForgetVolumeRequest { request_id: new_request_id(), name: name.clone(), node_id };
+        context.client.unary(request, Control::forget_volume)
+    };
     // These go first: a repeated command comes here only while the lost copy has its record.
     for spare in removed {
         print_stderr(&format!(
             "giving up the earlier copy of {name} on the removed node {}; its files stay",
             spare.node
         ));
-        let request =
-            ForgetVolumeRequest { request_id: new_request_id(), name: name.clone(), node_id: spare.node_id.clone() };
-        context.client.unary(request, Control::forget_volume).await?;
+        forget(spare.node_id.clone()).await?;
     }
-    let request = ForgetVolumeRequest { request_id: new_request_id(), name, node_id };
-    context.client.unary(request, Control::forget_volume).await?;
+    forget(node_id).await?;
     let started = async {
         if repetition.wait(context, flags).await? == WaitOutcome::Detached {
             return Ok(WaitOutcome::Detached);
