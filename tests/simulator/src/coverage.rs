@@ -81,6 +81,7 @@ pub const EXPECTED: &[&str] = &[
     "volumes restored",
     "volumes saved",
     "backups deleted",
+    "small backups",
     "owners updated next to a follower's volume",
     "tasks placed after their step",
     "tasks placed with sent files",

@@ -2,7 +2,7 @@
 //!
 //! The checker knows the data in a backup by the task whose empty start has begun it, and not by the life that managers have named.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::backup::Retention;
 use goat_core::model::{Availability, Cause, LifeId, NodeState, Task, TaskId, TaskState, TransferId};
@@ -12,12 +12,19 @@ use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use crate::script::Bug;
 use crate::world::World;
 
+/// The size of a backup of all data.
+pub(crate) const WHOLE_BYTES: u64 = 1_000_000;
+/// The size of a backup of a volume that its application has wiped.
+pub(crate) const WIPED_BYTES: u64 = 100;
+
 /// The backups of each volume, oldest first, with the origin of their data.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     backups: BTreeMap<String, Vec<(StoredBackup, TaskId)>>,
     /// The backup that each restore has downloaded.
     downloads: BTreeMap<TransferId, (LifeId, TaskId)>,
+    /// The ids of the backups after which a user has confirmed another one of their life. A wiped one may displace those.
+    waived: BTreeSet<String>,
 }
 
 impl Store {
@@ -40,6 +47,10 @@ impl Store {
 pub(crate) fn add(world: &mut World, volume: &str, backup: StoredBackup, origin: TaskId) {
     let backups = world.checker.store.backups.entry(volume.to_owned()).or_default();
     if backups.iter().all(|(other, _)| other.id != backup.id) {
+        if backup.is_confirmed {
+            let of_life = backups.iter().filter(|(other, _)| other.life == backup.life);
+            world.checker.store.waived.extend(of_life.map(|(other, _)| other.id.clone()));
+        }
         backups.push((backup, origin));
         world.coverage.count("volumes saved");
     }
@@ -52,16 +63,23 @@ pub(crate) fn apply_retention(world: &mut World, volume: &str, id: &str, retenti
     let Some(new) = catalogue.0.iter().find(|backup| backup.id == id) else { return };
     let expired = catalogue.expired(new, retention);
     let backups = world.checker.store.backups.entry(volume.to_owned()).or_default();
-    let deleted: Vec<_> = backups.extract_if(.., |(backup, _)| expired.contains(&&*backup)).collect();
-    // The backups of a format without lives were adopted into one life, whatever they have.
-    let is_judged = |backup: &StoredBackup| backup.life != LifeId::ADOPTED || !backup.is_confirmed;
-    let lost = deleted
-        .iter()
-        .find(|(backup, origin)| (is_bug || is_judged(backup)) && backups.iter().all(|(_, other)| other != origin));
-    let lost = lost.map(|(backup, _)| backup.id.clone());
-    world.coverage.add("backups deleted", deleted.len() as u64);
+    let mut lost = None;
+    for (index, (backup, origin)) in backups.iter().enumerate().filter(|(_, (backup, _))| expired.contains(&backup)) {
+        // The backups of a format without lives were adopted into one life, whatever they have.
+        let is_judged = is_bug || backup.life != LifeId::ADOPTED || !backup.is_confirmed;
+        let is_waived = world.checker.store.waived.contains(&backup.id);
+        let has_heir = backups[index..].iter().any(|(later, later_origin)| {
+            later_origin == origin && !expired.contains(&later) && (is_waived || later.size_bytes >= backup.size_bytes)
+        });
+        if is_judged && !has_heir {
+            lost = Some(backup.id.clone());
+        }
+    }
+    backups.retain(|(backup, _)| !expired.contains(&backup));
+    world.coverage.add("backups deleted", expired.len() as u64);
+    world.coverage.add("small backups", u64::from(catalogue.larger_before(new).is_some()));
     if let Some(lost) = lost {
-        world.fail(format!("the backup {id} of {volume} has displaced {lost}, the last one of other data"));
+        world.fail(format!("the backup {id} of {volume} has displaced {lost}, the newest one of its data"));
     }
 }
 

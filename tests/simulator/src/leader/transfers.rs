@@ -4,11 +4,13 @@ use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::{LifeId, NodeId};
+use goat_core::scheduler::mix;
 use goat_core::state::command::Action;
 use goat_core::volumes::catalogue::{StoredBackup, Wanted};
 use goat_core::volumes::transfers::{TransferReport, plan_report, transfers_of};
 
 use crate::invariants;
+use crate::invariants::backups::{WHOLE_BYTES, WIPED_BYTES};
 use crate::script::Bug;
 use crate::worker::disk::VolumeData;
 use crate::world::{Purpose, World, log};
@@ -57,13 +59,14 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
     let life = life_of(world, name);
     let disk = &world.machines[machine].disk;
     let data = disk.data.get(name).filter(|_| disk.contents.contains_key(name)).copied();
+    let is_wiped = mix(row.id.bits()).is_multiple_of(4);
     let new = StoredBackup {
         id: row.id.to_string(),
         time: "2027-01-01T00:00:00Z".into(),
         cluster: String::new(),
         life: life.unwrap_or(LifeId::ADOPTED),
         is_dump: false,
-        size_bytes: None,
+        size_bytes: Some(if is_wiped { WIPED_BYTES } else { WHOLE_BYTES }),
         is_confirmed: row.is_confirmed || life.is_none(),
         is_extra: row.is_extra,
     };
