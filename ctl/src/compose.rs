@@ -6,7 +6,7 @@
 //! Every key is either applied, or reported with its position: as a warning if the service works without it, otherwise
 //! as an error. Nothing is changed if there is an error.
 
-mod archive;
+pub mod archive;
 pub mod backups;
 pub mod build;
 mod container;

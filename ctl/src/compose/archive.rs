@@ -145,6 +145,24 @@ pub fn pack_file(content: &[u8]) -> io::Result<Vec<u8>> {
     packer.finish()?.compress("")
 }
 
+/// Keeps each byte of the target. `Builder::append_link` drops repeated slashes and `/.`.
+pub fn append_symlink(
+    archive: &mut tar::Builder<impl Write>,
+    header: &mut Header,
+    name: &Path,
+    target: &[u8],
+) -> io::Result<()> {
+    let room = header.as_old().linkname.len();
+    if target.len() > room {
+        let mut long = Header::new_gnu();
+        long.set_entry_type(EntryType::GNULongLink);
+        long.set_size(target.len() as u64 + 1);
+        archive.append_data(&mut long, "@LongLink", target.chain(io::repeat(0).take(1)))?;
+    }
+    header.set_link_name_literal(&target[..target.len().min(room)])?;
+    archive.append_data(header, name, io::empty())
+}
+
 struct Packer<'a> {
     archive: tar::Builder<Vec<u8>>,
     dir: &'a Path,
@@ -170,7 +188,7 @@ impl<'a> Packer<'a> {
         header.set_mode(mode);
         header.set_size(if kind.is_file() { data.len() as u64 } else { 0 });
         match kind {
-            EntryType::Symlink => self.archive.append_link(&mut header, path, &*String::from_utf8_lossy(data))?,
+            EntryType::Symlink => append_symlink(&mut self.archive, &mut header, path, data)?,
             _ => self.archive.append_data(&mut header, path, data)?,
         }
         let hash = (!kind.is_dir()).then(|| Hash::of(data).to_string());
@@ -228,5 +246,20 @@ impl<'a> Packer<'a> {
             _ => (user, group),
         };
         Ok(Some((kind, Access(user, group, mode), data)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_of_a_link_is_sent_byte_for_byte() {
+        let dir = tempfile::tempdir().expect("created");
+        std::os::unix::fs::symlink("a//b/.", dir.path().join("link")).expect("linked");
+        let packed = pack(dir.path(), &Selection::read_only(&Covered::new())).expect("packed");
+        let mut archive = tar::Archive::new(&packed.plain[..]);
+        let link = archive.entries().expect("opened").next().expect("listed").expect("read");
+        assert_eq!(link.link_name_bytes().as_deref(), Some(&b"a//b/."[..]));
     }
 }

@@ -68,11 +68,45 @@ pub fn write(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for Entry { path, mut header, data } in entries {
         if header.entry_type() == EntryType::Symlink {
-            archive.append_link(&mut header, path, &*String::from_utf8_lossy(&data))?;
+            append_symlink(&mut archive, &mut header, &path, &data)?;
         } else {
             header.set_size(data.len() as u64);
             archive.append_data(&mut header, path, &data[..])?;
         }
     }
     archive.into_inner()
+}
+
+/// Keeps each byte of the target. `Builder::append_link` drops repeated slashes and `/.`.
+fn append_symlink(
+    archive: &mut tar::Builder<Vec<u8>>,
+    header: &mut Header,
+    name: &Path,
+    target: &[u8],
+) -> io::Result<()> {
+    let room = header.as_old().linkname.len();
+    if target.len() > room {
+        let mut long = Header::new_gnu();
+        long.set_entry_type(EntryType::GNULongLink);
+        long.set_size(target.len() as u64 + 1);
+        archive.append_data(&mut long, "@LongLink", target.chain(io::repeat(0).take(1)))?;
+    }
+    header.set_link_name_literal(&target[..target.len().min(room)])?;
+    archive.append_data(header, name, io::empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_target_of_a_link_is_written_byte_for_byte() {
+        for target in [b"a//b/.".to_vec(), b"a///".repeat(26), vec![0xff]] {
+            let header = header(EntryType::Symlink, (0, 0), 0o777);
+            let written = write([Entry { path: "link".into(), header, data: target.clone() }]).expect("written");
+            let mut archive = tar::Archive::new(&written[..]);
+            let link = archive.entries().expect("opened").next().expect("listed").expect("read");
+            assert_eq!(link.link_name_bytes().as_deref(), Some(&target[..]));
+        }
+    }
 }

@@ -17,6 +17,7 @@ use super::{backup, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
+use crate::compose::archive::append_symlink;
 use crate::exit::{Failure, print_stderr};
 
 /// Parts that are read ahead.
@@ -226,24 +227,6 @@ impl<W: Write> Packer<W> {
         }
         Ok(())
     }
-}
-
-/// Keeps each byte of the target. `Builder::append_link` drops repeated slashes and `/.`.
-fn append_symlink(
-    archive: &mut Builder<impl Write>,
-    header: &mut Header,
-    name: &Path,
-    target: &[u8],
-) -> io::Result<()> {
-    let room = header.as_old().linkname.len();
-    if target.len() > room {
-        let mut long = Header::new_gnu();
-        long.set_entry_type(EntryType::GNULongLink);
-        long.set_size(target.len() as u64 + 1);
-        archive.append_data(&mut long, "@LongLink", target.chain(io::repeat(0).take(1)))?;
-    }
-    header.set_link_name_literal(&target[..target.len().min(room)])?;
-    archive.append_data(header, name, io::empty())
 }
 
 /// Passes what is written to the upload.
