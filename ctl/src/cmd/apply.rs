@@ -18,6 +18,7 @@ mod rename_rollback;
 mod renames;
 mod rollout;
 pub(super) mod sent_files;
+mod shared_rollback;
 pub(super) mod versions;
 mod writers;
 
@@ -102,8 +103,9 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         let is_done = match rollout::roll_out(context, &remaining, &args, &mut progress).await {
             Ok(is_done) => is_done,
             Err(failure) => {
-                let failure = renames.after_failure(context, failure, &progress, &additions.backups, &args).await;
+                let mut failure = renames.after_failure(context, failure, &progress, &additions.backups, &args).await;
                 if !progress.is_interrupted {
+                    failure = shared_rollback::follow(context, failure, &planned, &current, &progress, &args).await;
                     additions.sent.report_after_failure(&context.client, &current).await;
                 }
                 return Err(failure);

@@ -52,6 +52,17 @@ def test_an_automatic_rollback_takes_back_files_that_the_failed_revision_has_rew
     expect(project.apply(), "nothing to do")
 
 
+def test_the_writers_of_a_directory_are_rolled_back_together(project: Project) -> None:
+    policy = {"update_config": {"failure_action": "rollback"}, "rollback_config": {"monitor": "0s"}}
+    web = service("./src:/src", script=f"grep good /src/code || exit 1; {IDLE}", deploy=policy)
+    project.define(web=web, queue=service("./src:/src", script=f"cp /src/code /loaded; {IDLE}"))
+    project.write("src/code", "good")
+    project.apply()
+    project.write("src/code", "bad")
+    expect(project.refusal(), "app-queue was rolled back, too")
+    assert project.inside("queue", "cat /loaded /src/code") == "goodgood"
+
+
 def test_settings_that_a_task_saves_at_its_end_are_kept_and_return_with_a_rollback(project: Project) -> None:
     saves = "trap 'grep -q 1 /conf/settings && echo saved >>/conf/settings; exit' TERM; sleep 9999 & wait"
     project.define(web=service("./conf:/conf", script=saves))
