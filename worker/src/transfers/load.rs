@@ -99,10 +99,14 @@ fn check_count(output: &str, dump_bytes: u64) -> Result<(), Error> {
     if unread_bytes < dump_bytes && unread_bytes <= MAX_UNREAD_BYTES {
         return Ok(());
     }
+    let read_bytes = dump_bytes.saturating_sub(unread_bytes);
+    let remedy = if read_bytes == 0 {
+        "the dump arrives only there, so let the command read that instead of a file"
+    } else {
+        "if it is meant to load only a part, end its script with `&& cat >/dev/null`"
+    };
     Err(Error::permanent(format!(
-        "the load command has read only {} of the dump's {dump_bytes} bytes from its standard input; to load only a part, \
-         end its script with `&& cat >/dev/null`",
-        dump_bytes.saturating_sub(unread_bytes)
+        "the load command has read only {read_bytes} of the dump's {dump_bytes} bytes from its standard input; {remedy}"
     )))
 }
 
@@ -121,5 +125,11 @@ mod tests {
     fn a_load_whose_output_breaks_off_has_failed() {
         assert!(["", "COPY 3", "COPY 3\n\ngoat-unread"].iter().all(|output| check_count(output, 10).is_err()));
         assert!(check_count("goat-unread 0\nserver started", 10).is_ok());
+    }
+
+    #[test]
+    fn a_load_that_has_read_nothing_is_not_advised_to_discard_the_dump() {
+        let advises = |output: &str| check_count(output, 900_000).is_err_and(|error| error.text.contains("/dev/null"));
+        assert!(!advises("goat-unread 900000") && advises("goat-unread 800000"));
     }
 }
