@@ -3,6 +3,9 @@
 //! Docker drops output that is not read within two seconds of a command's end, and still reports exit code 0. If the image has `sh`,
 //! that prints a mark after the dump, which shows that nothing is missing.
 
+mod gzip;
+
+use bytes::Bytes;
 use futures::TryStreamExt;
 use goat_proto::v1::TransferOrder;
 
@@ -34,6 +37,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     let mut errors = ErrorOutput::of_command(&order.command);
     let mut first: Vec<u8> = Vec::new();
     let mut held = Vec::new();
+    let mut decoder = gzip::Decoder::new();
     while let Some(chunk) = command.streams().output.try_next().await? {
         if chunk.is_stderr {
             errors.add(&chunk.data);
@@ -41,14 +45,26 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
             first.extend(chunk.data.iter().take(FIRST_BYTES - first.len()));
             held.extend_from_slice(&chunk.data);
             let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
-            spool.append(std::mem::replace(&mut held, end).into()).await?;
+            let part = Bytes::from(std::mem::replace(&mut held, end));
+            decoder.add(part.clone()).await?;
+            spool.append(part).await?;
         }
     }
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check("dump", command.exit_code().await?)?;
     check_beginning(&first)?;
-    spool.append(checked_end(&held, has_mark)?.to_vec().into()).await?;
+    let end = Bytes::copy_from_slice(checked_end(&held, has_mark)?);
+    decoder.add(end.clone()).await?;
+    check_unpacked(decoder)?;
+    spool.append(end).await?;
     spool.complete()
+}
+
+/// Judges the content of a compressed dump like a plain one.
+fn check_unpacked(decoder: gzip::Decoder) -> Result<(), Error> {
+    let Some(ends) = decoder.finish() else { return Ok(()) };
+    check_beginning(&ends.first)?;
+    checked_end(&ends.last, false).map(|_| ())
 }
 
 /// redis-cli prints a rejection on its standard output, and ends with 0.
@@ -75,7 +91,33 @@ fn checked_end(held: &[u8], has_mark: bool) -> Result<&[u8], Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write;
+
     use super::*;
+
+    async fn is_accepted(dump: &[u8]) -> bool {
+        let mut decoder = gzip::Decoder::new();
+        for part in dump.chunks(7) {
+            decoder.add(Bytes::copy_from_slice(part)).await.expect("it does not panic");
+        }
+        check_unpacked(decoder).is_ok()
+    }
+
+    #[tokio::test]
+    async fn gzip_hides_no_failure() {
+        let rows = "INSERT INTO t VALUES(1);\n".repeat(5000);
+        for (content, is_good) in [
+            (format!("{rows}COMMIT;\n"), true),
+            (format!("{rows}ROLLBACK; -- due to errors\n"), false),
+            ("NOAUTH Authentication required.\n".to_owned(), false),
+            (String::new(), false),
+        ] {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+            encoder.write_all(content.as_bytes()).expect("it is in memory");
+            assert_eq!(is_accepted(&encoder.finish().expect("it is in memory")).await, is_good);
+        }
+        assert!(is_accepted(rows.as_bytes()).await && is_accepted(b"row").await);
+    }
 
     #[test]
     fn a_rejection_by_redis_is_no_dump() {
