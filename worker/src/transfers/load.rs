@@ -3,7 +3,9 @@
 //! Docker takes all input whether or not the command reads it. If the image has `sh` and `wc`, these count what the command has left.
 
 mod open_files;
+mod redis;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use futures::TryStreamExt;
@@ -37,20 +39,36 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
     let task = job.machine.command_task(order).await?;
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
+    let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {
+        job.warn(&format!("the programs that use {name} could not be checked: {}", error.text));
+        None
+    });
     tokio::fs::File::create(&started).await?.sync_all().await?;
+    let started_unix_s = started.metadata()?.ctime();
     // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
     job.machine.record_new_data(name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
-    job.machine.record_new_data(name, job.progress().life.parse().ok()).await;
-    match open_files::find_replaced(job.machine, name).await {
+    // A command may stop the server after its own end, so that the next one reads the file.
+    let stops_server = order.command.join(" ").to_lowercase().contains("shutdown nosave");
+    if !stops_server && watch.is_some_and(|watch| watch.is_ignored()) {
+        return Err(Error::permanent(format!(
+            "the load has written dump.rdb, but the running server has not read it, and overwrites it when it saves; read the dump \
+             with `restic dump`, save it as DIR/dump.rdb, and run `goatctl volume import {name} DIR --force`; back up such a server with --stop"
+        )));
+    }
+    match open_files::find_replaced(job.machine, name, started_unix_s).await {
         Ok(None) => {}
-        Ok(Some(path)) => job.warn(&format!(
-            "{path:?} was replaced while a program has it open, so that program has the old data and loses its writes; \
-             restart the services of {name} now, with `goatctl service restart`"
-        )),
+        Ok(Some(path)) => {
+            return Err(Error::permanent(format!(
+                "the load has replaced {path:?} while a program has it open, so that program has the old data and loses its writes; \
+                 restart the services of {name} now with `goatctl service restart`, and check the data; no backup is made until \
+                 `goatctl volume backup {name} --confirm`"
+            )));
+        }
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
+    job.machine.record_new_data(name, job.progress().life.parse().ok()).await;
     Ok(())
 }
 
