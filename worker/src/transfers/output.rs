@@ -37,7 +37,7 @@ const HARMLESS: [(&str, &str); 4] = [
     ("mysqldump: error: 'access denied", "when trying to dump tablespaces"),
 ];
 /// The beginnings of the replies, other than `ERR`, with which Redis rejects a command. A word such as `OOM` alone may be a user's.
-const REDIS_REJECTIONS: [&str; 13] = [
+const REDIS_REJECTIONS: [&str; 18] = [
     "NOAUTH Authentication",
     "WRONGPASS invalid",
     "NOPERM ",
@@ -51,6 +51,12 @@ const REDIS_REJECTIONS: [&str; 13] = [
     "CROSSSLOT Keys",
     "NOREPLICAS Not",
     "NOSCRIPT No",
+    "MASTERDOWN Link",
+    "READONLY Can not",
+    "OOM allow-oom",
+    // redis-cli itself skips a line that it cannot split, and reports the rejection of `--rdb`.
+    "Invalid argument(s)",
+    "SYNC with master failed",
 ];
 /// The beginnings of lines with which redis-cli reports a server that takes no commands yet.
 const REDIS_UNREADY: [&str; 6] = [
@@ -156,7 +162,8 @@ fn reports_failure(line: &str) -> bool {
     };
     // A shell says so of a program in a pipe that has got SIGKILL, as for lack of memory.
     let is_killed = line == "killed" || line.contains(" killed    ");
-    let begins_as_error = ["error ", "err ", "(error) "].iter().any(|start| line.starts_with(start));
+    let begins_as_error =
+        ["error ", "err ", "(error) ", "invalid command \\"].iter().any(|start| line.starts_with(start));
     let severity = line.split_once(":  ").and_then(|(before, _)| before.rsplit(' ').next());
     let is_translated = severity.is_some_and(|word| TRANSLATED_ERRORS.contains(&word));
     is_killed || is_translated || begins_as_error || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
@@ -263,6 +270,10 @@ mod tests {
             "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
+            "Invalid argument(s)",
+            "MASTERDOWN Link with MASTER is down",
+            "invalid command \\N",
+            "2027-01-01T03:00:00.000+0000\tcontinuing through error: E11000 duplicate key",
             "FEHLER:  Relation »orders« existiert bereits",
             "psql:<stdin>:41: ОШИБКА:  отношение уже существует",
         ] {
