@@ -3,6 +3,9 @@
 //! A *small* backup has less than a quarter of the size of the last *good* one of its life and its kind, files or dump. Those of the
 //! other kind that follow it count as small, too. All others are good, and so is one that a user has confirmed.
 //! Only good backups count for the retention.
+//!
+//! Dumps with another command than the stored one are a *series* of their own. They may have only a part of the data, or far more,
+//! so neither series is a measure for the other, or displaces it.
 
 use std::collections::BTreeSet;
 
@@ -28,6 +31,8 @@ pub struct StoredBackup {
     pub is_confirmed: bool,
     /// Whether a user has made it next to those of a schedule.
     pub is_extra: bool,
+    /// Whether it is a dump by hand, with another command than the stored one.
+    pub has_other_command: bool,
 }
 
 /// The backups of one volume, oldest first.
@@ -47,6 +52,10 @@ pub struct Wanted<'a> {
 }
 
 impl StoredBackup {
+    fn is_in_series_of(&self, other: &Self) -> bool {
+        self.life == other.life && self.has_other_command == other.has_other_command
+    }
+
     /// Refuses a backup that nobody has named, if it is of another life than the wanted one. Older agents record no life.
     pub fn check_life(&self, Wanted { volume, id, life, .. }: Wanted<'_>) -> Result<(), String> {
         if !id.is_empty() || self.life == LifeId::ADOPTED || Some(self.life) == life {
@@ -72,7 +81,7 @@ impl Catalogue {
         let mut good: [Option<&StoredBackup>; 2] = [None; 2];
         // The measure of the last backup, if that is small.
         let mut larger: Option<&StoredBackup> = None;
-        for other in self.0.iter().filter(|other| other.life == backup.life) {
+        for other in self.0.iter().filter(|other| other.is_in_series_of(backup)) {
             let measure = &mut good[usize::from(other.is_dump)];
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
                 (Some(own), Some(earlier)) => own.saturating_mul(SMALL_PARTS) < earlier,
@@ -97,6 +106,15 @@ impl Catalogue {
         None
     }
 
+    /// Returns the larger backup of which a user is warned after a new one. A dump with another command ends no such warning.
+    pub fn larger_to_report(&self, new: &StoredBackup) -> Option<&StoredBackup> {
+        let larger = self.larger_before(new);
+        if larger.is_some() || !new.has_other_command {
+            return larger;
+        }
+        self.larger_before(self.0.iter().rfind(|it| it.life == new.life && !it.has_other_command)?)
+    }
+
     /// Returns the backups that the retention deletes after a new one, with the rules of `restic forget`. They are all of its life and
     /// its cluster. An extra backup takes the place of no scheduled one: users make it when they suspect their data.
     pub fn expired(&self, new: &StoredBackup, retention: Retention) -> Vec<&StoredBackup> {
@@ -104,7 +122,7 @@ impl Catalogue {
         if retention == Retention::default() || self.larger_before(new).is_some() {
             return Vec::new();
         }
-        let own = || self.0.iter().rev().filter(|other| other.life == new.life && other.cluster == new.cluster);
+        let own = || self.0.iter().rev().filter(|other| other.is_in_series_of(new) && other.cluster == new.cluster);
         // Dumps cannot be compared with files, so the last good one of the other kind goes only on a user's word.
         let other_kind = own()
             .find(|other| other.is_dump != new.is_dump && self.larger_before(other).is_none())
@@ -215,6 +233,17 @@ impl Catalogue {
                 "two other clusters have saved {volume} in the same days, and one may be a rehearsal; their last backups are {:.8} \
                  of {:.16} and {:.8} of {:.16}; choose one with --backup",
                 backup.id, backup.time, rival.id, rival.time
+            ));
+        }
+        if backup.has_other_command && id.is_empty() {
+            let regular = backups
+                .iter()
+                .rfind(|it| it.life == backup.life && !it.has_other_command && self.larger_before(it).is_none());
+            let hint = regular.map(|it| format!("; `--backup {:.8}` restores the last regular one", it.id));
+            return Err(format!(
+                "the newest dump, {:.8}, was made by hand with another command; choose one with --backup{}",
+                backup.id,
+                hint.unwrap_or_default()
             ));
         }
         if let Some(larger) = self.larger_before(backup).filter(|_| id.is_empty()) {

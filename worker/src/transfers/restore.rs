@@ -39,7 +39,6 @@ pub(super) async fn run(
         if restore.snapshot.is_empty() {
             leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;
-            leave_out_other_dumps(&mut snapshots, is_load);
             measure(job, &restic, &mut snapshots).await;
         }
         let wanted = Wanted {
@@ -59,12 +58,6 @@ pub(super) async fn run(
         }
         if let Some(text) = catalogue.remark_on(&backup, wanted) {
             job.warn(&text);
-        }
-        if restore.snapshot.is_empty() && snapshots.iter().any(|it| it.id == backup.id && it.has_other_command()) {
-            return Err(Error::permanent(format!(
-                "the newest dump, {:.8}, was made by hand with another command than the regular ones; choose one with --backup",
-                backup.id
-            )));
         }
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
@@ -107,13 +100,6 @@ fn leave_out_failed(job: &Job<'_>, restore: &RestoreOrder, snapshots: &mut Vec<S
         job.warn(&text);
     }
     snapshots.retain(|it| !it.is_of_any(&restore.failed_transfers));
-}
-
-/// A dump with another command is no measure for a later backup. One that is the newest stays, so that the user must choose.
-fn leave_out_other_dumps(snapshots: &mut Vec<Snapshot>, is_load: bool) {
-    let last_regular =
-        snapshots.iter().rposition(|it| !it.has_other_command() && (!is_load || it.stored().is_dump)).unwrap_or(0);
-    snapshots.extract_if(..last_regular, |it| it.has_other_command()).for_each(drop);
 }
 
 /// restic leaves a damaged backup out of its list, and the one before it would pass for the newest.

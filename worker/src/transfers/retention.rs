@@ -8,7 +8,7 @@ use super::job::{Error, Job};
 use super::read_back;
 use super::restic::Restic;
 use super::restic::process::is_locked;
-use super::restic::snapshot::{Snapshot, series};
+use super::restic::snapshot::{Snapshot, catalogue};
 
 pub(super) async fn run(
     job: &Job<'_>,
@@ -35,12 +35,8 @@ pub(super) async fn run(
     };
     // A backup that has failed takes the place of no other, and goes with the next one of its life that expires.
     let failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
-    let has_other_command = snapshots.iter().any(|it| it.id == new.id && it.has_other_command());
-    let catalogue = series(&snapshots, has_other_command);
-    // A dump with another command does not end the warning about a small regular one.
-    let regular = series(&snapshots, false);
-    let last_regular = regular.0.iter().rfind(|it| has_other_command && it.life == new.life);
-    let larger = catalogue.larger_before(&new).or_else(|| regular.larger_before(last_regular?));
+    let catalogue = catalogue(&snapshots);
+    let larger = catalogue.larger_to_report(&new);
     job.set_progress(|progress| {
         progress.snapshot = format!("{:.8}", new.id);
         progress.earlier_bytes = larger.and_then(|larger| larger.size_bytes).unwrap_or(0);

@@ -18,6 +18,7 @@ fn backup(time: &str, size_bytes: u64) -> StoredBackup {
         size_bytes: Some(size_bytes),
         is_confirmed: false,
         is_extra: false,
+        has_other_command: false,
     }
 }
 
@@ -153,4 +154,17 @@ fn a_confirmed_dump_leaves_the_measure_of_files() {
     let dump = StoredBackup { is_dump: true, is_confirmed: true, ..backup("2027-01-02T03", 100) };
     let backups = [backup("2027-01-01T03", 1_000), dump, backup("2027-01-03T03", 10)];
     assert!(chosen(&backups, "", FIRST).is_err_and(|text| text.ends_with("choose one with --backup")));
+}
+
+#[test]
+fn dumps_with_another_command_are_a_series_of_their_own() {
+    let dump = |time, size_bytes| StoredBackup { is_dump: true, ..backup(time, size_bytes) };
+    let other = |time| StoredBackup { has_other_command: true, ..dump(time, 1_000) };
+    let mut backups = vec![dump("2027-01-01T01", 100), other("2027-01-01T02"), other("2027-01-01T03")];
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T03"]);
+    assert!(chosen(&backups, "", FIRST).is_err_and(|text| text.ends_with("the last regular one")));
+    backups.push(dump("2027-01-01T04", 100));
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T02", "2027-01-01T03", "2027-01-01T04"]);
+    backups.extend([dump("2027-01-01T05", 1), other("2027-01-01T06")]);
+    assert_eq!(Catalogue(backups.clone()).larger_to_report(&backups[5]), Some(&backups[3]));
 }

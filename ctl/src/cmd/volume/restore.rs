@@ -214,6 +214,7 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         size_bytes: it.size_bytes,
         is_confirmed: !it.is_small,
         is_extra: false,
+        has_other_command: it.has_other_command,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
     let catalogue = Catalogue(backups.iter().map(stored).collect());

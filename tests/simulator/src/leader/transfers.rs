@@ -69,6 +69,7 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
         size_bytes: Some(if is_wiped { WIPED_BYTES } else { WHOLE_BYTES }),
         is_confirmed: row.is_confirmed || life.is_none(),
         is_extra: row.is_extra,
+        has_other_command: false,
     };
     if row.phase == TransferPhase::Finishing {
         invariants::backups::apply_retention(world, name, &new.id, settings.retention);

@@ -131,10 +131,6 @@ impl Snapshot {
         is_replaced || (self.value(COPY_TAG) == copy && has_higher_count)
     }
 
-    pub fn has_other_command(&self) -> bool {
-        self.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG)
-    }
-
     pub fn recorded_bytes(&self) -> Option<u64> {
         self.value(SIZE_TAG).parse().ok().or(self.summary.as_ref().and_then(|summary| summary.total_bytes_processed))
     }
@@ -153,6 +149,7 @@ impl Snapshot {
             size_bytes: self.size_bytes(),
             is_confirmed: self.tags.iter().any(|tag| tag == CONFIRMED_TAG),
             is_extra: self.tags.iter().any(|tag| tag == EXTRA_TAG),
+            has_other_command: self.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG),
         }
     }
 }
@@ -161,16 +158,9 @@ pub(in crate::transfers) fn catalogue(snapshots: &[Snapshot]) -> Catalogue {
     Catalogue(snapshots.iter().map(Snapshot::stored).collect())
 }
 
-/// Returns the dumps with another command than the stored one, or all other backups. The former may have only a part of the data,
-/// or far more, so neither series is a measure for the other, or displaces it.
-pub(in crate::transfers) fn series(snapshots: &[Snapshot], has_other_command: bool) -> Catalogue {
-    Catalogue(snapshots.iter().filter(|it| it.has_other_command() == has_other_command).map(Snapshot::stored).collect())
-}
-
 /// Returns the backups as clients see them.
 pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
     let catalogue = catalogue(snapshots);
-    let both = [false, true].map(|has_other_command| series(snapshots, has_other_command));
     let describe = |(snapshot, stored): (&Snapshot, &StoredBackup)| Backup {
         id: stored.id.clone(),
         time: stored.time.clone(),
@@ -178,8 +168,8 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         cluster_id: stored.cluster.clone(),
         life: stored.life.to_string(),
         size_bytes: stored.size_bytes,
-        has_other_command: snapshot.has_other_command(),
-        is_small: both[usize::from(snapshot.has_other_command())].larger_before(stored).is_some(),
+        has_other_command: stored.has_other_command,
+        is_small: catalogue.larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()
 }
