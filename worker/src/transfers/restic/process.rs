@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
+use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
 
@@ -32,6 +33,7 @@ pub(in crate::transfers) struct Process {
     child: Option<Child>,
     environment: Vec<String>,
     takes_lock: bool,
+    messages: MessageDecoder,
     errors: ErrorOutput,
     damage: DamageReport,
     abandoned: mpsc::Sender<Abandoned>,
@@ -78,6 +80,7 @@ impl Process {
             child: Some(child),
             environment: environment.to_vec(),
             takes_lock,
+            messages: MessageDecoder::default(),
             errors: ErrorOutput::default(),
             damage: DamageReport::default(),
             abandoned,
@@ -120,7 +123,7 @@ impl Process {
                 },
                 bytes = stderr.read(&mut buffer), if is_open[1] => {
                     let bytes = bytes?;
-                    self.errors.add(&buffer[..bytes]);
+                    self.errors.add(&self.messages.decode(&buffer[..bytes]));
                     self.damage.add(&buffer[..bytes]);
                     is_open[1] = bytes > 0;
                 }
