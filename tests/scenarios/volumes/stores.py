@@ -304,7 +304,7 @@ def test_a_cancelled_backup_leaves_no_lock(cluster: Cluster, directory: Path) ->
 
 
 def test_a_store_without_a_bucket_is_created(cluster: Cluster, directory: Path, hook: Path) -> None:
-    hook.write_text(f'case "$*" in *"cat config") [ -e {directory}/store/config ] || {{ echo "Fatal: NoSuchBucket" >&2; exit 1; }};; esac')
+    hook.write_text(f'case "$*" in snapshots*) [ -e {directory}/store/config ] || {{ echo "Fatal: NoSuchBucket" >&2; exit 1; }};; esac')
     save(cluster, directory, "rows")
     assert restic(directory / "store", "dump", "latest", "/_data/db") == "rows"
 

@@ -108,8 +108,7 @@ async fn open_store(
     origin: &Origin<'_>,
 ) -> Result<(), Error> {
     job.note("opening the store");
-    restic.open(backup.may_create).await?;
-    let mut earlier = restic.snapshots_with_lock(name).await?;
+    let mut earlier = restic.open_for_backup(name, backup.may_create).await?;
     earlier.retain(|snapshot| !snapshot.is_of_any(&backup.failed_transfers));
     // Only the store knows the backups of another cluster. A restore from those of another volume brings a life that these lack.
     if !origin.is_confirmed && !order.is_life_recorded {

@@ -39,6 +39,10 @@ use snapshot::{SIZE_TAG, Snapshot, TAG};
 pub(super) const DUMP_FILE: &str = "dump";
 /// The first version that reads the repositories which all later ones create.
 const MIN_VERSION: (u32, u32) = (0, 14);
+/// The first version that records the size of a backup.
+const SIZES_VERSION: (u32, u32) = (0, 17);
+/// Time without a list after which a second call asks whether the store answers. Each call derives the key for half a second.
+const PROBE_DELAY: Duration = Duration::from_secs(3);
 /// Time limit for opening a store. restic itself repeats its requests for a quarter of an hour.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the steps that report no progress.
@@ -71,11 +75,15 @@ pub(super) struct Restic<'a> {
     uses_cache: bool,
 }
 
+fn parse_version(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
+    numbers.next().zip(numbers.next())
+}
+
 /// Refuses the output of `restic version` if that version is too old. One that cannot be read passes.
 pub(crate) fn check_version(output: &str) -> Result<(), String> {
     let Some(version) = output.split_whitespace().nth(1) else { return Ok(()) };
-    let mut numbers = version.split('.').map_while(|part| part.parse::<u32>().ok());
-    match numbers.next().zip(numbers.next()) {
+    match parse_version(version) {
         Some(found) if found < MIN_VERSION => Err(format!(
             "restic {version} is older than {}.{}, and cannot read the stores of later ones",
             MIN_VERSION.0, MIN_VERSION.1
@@ -169,18 +177,48 @@ impl<'a> Restic<'a> {
         self.run(&["unlock"], OPEN_TIMEOUT).await.map(drop)
     }
 
-    /// Checks that the store answers, and accepts the password.
-    pub async fn open(&self, may_create: bool) -> Result<(), Error> {
-        let version = self.run(&["version"], OPEN_TIMEOUT).await?;
-        check_version(&version).map_err(|problem| Error::permanent(format!("{problem}; upgrade it on the node")))?;
-        match self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await {
+    /// Like [`Self::snapshots`], as the first call: it fails early if restic is too old, or if the store does not answer.
+    pub async fn open(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
+        self.check_installed_version().await?;
+        tokio::select! {
+            listed = self.snapshots(volume) => listed,
+            Err(error) = self.probe() => Err(error),
+        }
+    }
+
+    /// Like [`Self::open`], but takes the lock that a backup needs, and so fails if a backup would.
+    pub async fn open_for_backup(&self, volume: &str, may_create: bool) -> Result<Vec<Snapshot>, Error> {
+        self.check_installed_version().await?;
+        let arguments = ["snapshots", "--json", "--host", volume, "--tag", TAG];
+        let listed = tokio::select! {
+            listed = self.run_locking(&arguments, LIST_TIMEOUT) => listed,
+            Err(error) = self.probe() => Err(error),
+        };
+        match listed {
             Err(error) if may_create && ABSENT.iter().any(|text| error.text.contains(text)) => {
                 self.check_has_no_keys().await?;
-                self.run(&["init"], OPEN_TIMEOUT).await
+                self.run(&["init"], OPEN_TIMEOUT).await?;
+                Ok(Vec::new())
             }
-            opened => opened,
+            listed => Snapshot::parse(&listed?),
         }
-        .map(drop)
+    }
+
+    /// Tells a store that does not answer from one with a long list.
+    async fn probe(&self) -> Result<(), Error> {
+        tokio::time::sleep(PROBE_DELAY).await;
+        self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await.map(drop)
+    }
+
+    async fn check_installed_version(&self) -> Result<(), Error> {
+        let version = self.run(&["version"], OPEN_TIMEOUT).await?;
+        check_version(&version).map_err(|problem| Error::permanent(format!("{problem}; upgrade it on the node")))
+    }
+
+    /// Whether restic itself records the size of a backup.
+    pub async fn records_sizes(&self) -> Result<bool, Error> {
+        let output = self.run(&["version"], OPEN_TIMEOUT).await?;
+        Ok(output.split_whitespace().nth(1).and_then(parse_version).is_some_and(|found| found >= SIZES_VERSION))
     }
 
     /// Refuses a directory that has lost only its file `config`. Before 0.17, restic would give it a second master key.
@@ -202,13 +240,6 @@ impl<'a> Restic<'a> {
     pub async fn snapshots(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
         Snapshot::parse(
             &self.run(&["--no-lock", "snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?,
-        )
-    }
-
-    /// Like [`Self::snapshots`], but takes the lock that a backup needs, and so fails if a backup would.
-    pub async fn snapshots_with_lock(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
-        Snapshot::parse(
-            &self.run_locking(&["snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?,
         )
     }
 

@@ -34,8 +34,7 @@ pub(super) async fn run(
         }
         let restic = Restic::new(job.machine, &restore.environment).without_cache();
         job.note("opening the store");
-        restic.open(false).await?;
-        let mut snapshots = restic.snapshots(&restore.volume).await?;
+        let mut snapshots = restic.open(&restore.volume).await?;
         if restore.snapshot.is_empty() {
             leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;

@@ -3,6 +3,7 @@
 
 use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
+use tracing::debug;
 
 use super::job::{Error, Job};
 use super::read_back;
@@ -18,13 +19,14 @@ pub(super) async fn run(
     retention: Retention,
 ) -> Result<(), Error> {
     job.note("comparing it with earlier backups");
-    let mut snapshots = list(job, restic, name).await?;
-    let mut size_error = restic.measure(&mut snapshots).await;
     // A new id would end the download of a restore that has chosen this backup.
-    if !order.is_store_read && record_size(job, restic, &snapshots).await {
-        snapshots = list(job, restic, name).await?;
-        size_error = restic.measure(&mut snapshots).await;
+    if !order.is_store_read
+        && let Err(error) = record_size(job, restic, name).await
+    {
+        debug!(error = error.text, "the size of a backup could not be recorded");
     }
+    let mut snapshots = list(job, restic, name).await?;
+    let size_error = restic.measure(&mut snapshots).await;
     // The agent that has made the backup may have been of an earlier version.
     let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).map(Snapshot::stored) else {
         if !job.progress().snapshot.is_empty() {
@@ -81,13 +83,22 @@ async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snap
     Ok(snapshots)
 }
 
-/// Adds the size to the new backup if the store lacks it. Returns whether that has happened. Otherwise it is computed when needed.
-async fn record_size(job: &Job<'_>, restic: &Restic<'_>, snapshots: &[Snapshot]) -> bool {
-    let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)) else { return false };
-    match (new.recorded_bytes(), new.measured_bytes) {
-        (None, Some(bytes)) => restic.record_size(&new.id, bytes).await.is_ok(),
-        _ => false,
+/// Adds the size to the new backup if the store lacks it. After an error, it is computed when needed.
+async fn record_size(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<(), Error> {
+    if restic.records_sizes().await? {
+        return Ok(());
     }
+    let saved = job.progress();
+    if !saved.snapshot.is_empty() {
+        return restic.record_size(&saved.snapshot, saved.done_bytes).await;
+    }
+    // An agent that has restarted knows neither the id nor the size.
+    let snapshots = restic.snapshots(name).await?;
+    let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).filter(|it| it.recorded_bytes().is_none()) else {
+        return Ok(());
+    };
+    let bytes = restic.size_of(&new.id).await?;
+    restic.record_size(&new.id, bytes).await
 }
 
 /// Leaves the old backups to the next one. A wait would hold up all other backups of the store.
