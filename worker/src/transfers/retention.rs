@@ -36,7 +36,8 @@ pub(super) async fn run(
         return Ok(());
     };
     // A backup that has failed takes the place of no other, and goes with the next one of its life that expires.
-    let failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
+    let mut failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
+    failed.extend(take_repeated(&mut snapshots, &new.cluster));
     let catalogue = catalogue(&snapshots);
     let larger = catalogue.larger_to_report(&new);
     job.set_progress(|progress| {
@@ -68,6 +69,21 @@ pub(super) async fn run(
         pruned => pruned?,
     }
     Ok(())
+}
+
+/// Takes out the backups of a cluster that their transfer has made again, as after a restart of the agent.
+fn take_repeated(snapshots: &mut Vec<Snapshot>, cluster: &str) -> Vec<Snapshot> {
+    let catalogue = catalogue(snapshots);
+    let mut repeated = Vec::new();
+    // The attempts of a transfer have the same time, so they are neighbours.
+    for (index, later) in catalogue.0.iter().enumerate().skip(1).rev() {
+        let is_repeated = later.cluster == cluster && snapshots[index - 1].has_transfer_of(&snapshots[index]);
+        // The data may have been emptied between two attempts.
+        if is_repeated && catalogue.larger_before(later).is_none() {
+            repeated.push(snapshots.remove(index - 1));
+        }
+    }
+    repeated
 }
 
 /// Returns the backups, the new one with the size that restic has reported.

@@ -9,8 +9,8 @@ use serde_json::json;
 use crate::node::Node;
 use crate::scenario::{ID, error_of};
 
-/// Whether `--keep-last 1` deletes a first backup of 100 bytes after later ones with these sizes.
-fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
+/// Whether `--keep-last` deletes a first backup of 100 bytes after attempts of one transfer with these sizes.
+fn is_deleted(first_id: &str, later_bytes: &[u64], keep_last: u32) -> bool {
     let node = Node::new();
     let store = node.dir.path();
     let time = "2020-01-01T00:00:00Z";
@@ -21,7 +21,7 @@ fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
     }
     fs::write(store.join("list"), json!(list).to_string()).expect("written");
     fs::write(store.join("_data"), [0_u8; 100]).expect("written");
-    let settings = Some(BackupSettings { method: "stop".into(), keep_last: 1, ..BackupSettings::default() });
+    let settings = Some(BackupSettings { method: "stop".into(), keep_last, ..BackupSettings::default() });
     let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
     let order = TransferOrder {
         id: ID.to_string(),
@@ -36,11 +36,16 @@ fn is_deleted(first_id: &str, later_bytes: &[u64]) -> bool {
 
 #[test]
 fn a_good_backup_without_a_recorded_size_outlasts_many_small_ones() {
-    assert!(!is_deleted("first", &[1; 4]));
-    assert!(is_deleted("first", &[100; 4]));
+    assert!(!is_deleted("first", &[1; 4], 1));
+    assert!(is_deleted("first", &[100; 4], 1));
 }
 
 #[test]
 fn no_backup_is_deleted_while_a_size_cannot_be_read() {
-    assert!(!is_deleted("unreadable", &[1]));
+    assert!(!is_deleted("unreadable", &[1], 1));
+}
+
+#[test]
+fn a_backup_that_was_saved_twice_counts_once() {
+    assert!(!is_deleted("first", &[100; 2], 2));
 }

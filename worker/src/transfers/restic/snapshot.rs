@@ -110,6 +110,11 @@ impl Snapshot {
         self.value(TRANSFER_TAG).parse() == Ok(transfer)
     }
 
+    /// Whether one transfer has made both backups.
+    pub fn has_transfer_of(&self, other: &Self) -> bool {
+        other.value(TRANSFER_TAG).parse().is_ok_and(|id| self.is_of(id))
+    }
+
     pub fn is_of_any(&self, transfers: &[String]) -> bool {
         transfers.iter().any(|id| id.parse().is_ok_and(|id| self.is_of(id)))
     }
