@@ -346,3 +346,12 @@ def test_a_restore_does_not_depend_on_the_cache_of_its_node(cluster: Cluster, di
     for path in cached:
         path.write_bytes(bytes(path.stat().st_size))
     assert restored(cluster) == "rows"
+
+
+def test_a_backup_that_does_not_fit_leaves_no_data_in_the_store(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "rows")
+    packs = set(directory.glob("store/data/*/*"))
+    unused = directory / "store/data/00" / ("0" * 64)
+    hook.write_text(f'if [ "$1" = backup ]; then seq 99 >{unused}; echo "Fatal: no space left on device" >&2; exit 1; fi')
+    expect(cluster.refusal("volume", "backup", "data"), "no space for the backup; add space")
+    assert set(directory.glob("store/data/*/*")) == packs

@@ -14,7 +14,7 @@ use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of};
-use super::restic::process::{Process, is_locked};
+use super::restic::process::{Process, is_full, is_locked};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
@@ -23,6 +23,8 @@ use super::{dump, file_search, image_volumes, pauses, retention, substitutes};
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
 const DUMP_STALL: Duration = Duration::from_secs(3_600);
+/// Time limit for freeing a full store. Tasks that the backup has stopped wait for that.
+const FREE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum length of a path in a volume. With the directory of a restore before it, it stays below the 4,096 bytes of Linux.
 const MAX_PATH_BYTES: usize = 3_800;
 
@@ -91,11 +93,29 @@ pub(super) async fn run(
             })
         }
     };
-    // A program may have ended with a lock since the store was opened. The next attempt must not fail for it, too.
-    if phase == TransferPhase::Copying && result.as_ref().is_err_and(is_locked) {
-        restic.unlock().await?;
+    match result {
+        Err(error) if phase == TransferPhase::Copying => Err(clean_up_after(job, &restic, backup, error).await),
+        result => result,
     }
-    result
+}
+
+/// Removes the cause for which later backups would fail like this attempt. Returns the error to report.
+async fn clean_up_after(job: &Job<'_>, restic: &Restic<'_>, backup: &BackupOrder, error: Error) -> Error {
+    // A program may have ended with a lock since the store was opened.
+    if is_locked(&error) {
+        return restic.unlock().await.err().unwrap_or(error);
+    }
+    if !is_full(&error) {
+        return error;
+    }
+    job.note("deleting its data from the full store");
+    let is_freed = !backup.is_store_read && restic.free_unused(FREE_TIMEOUT).await.is_ok();
+    let remedy = if is_freed {
+        "add space, or delete backups with `restic forget --prune ID`"
+    } else {
+        "`restic prune --max-repack-size 0` frees the space that it has taken"
+    };
+    Error::permanent(format!("there is no space for the backup; {remedy}; {}", error.text))
 }
 
 /// Refuses a store that is locked or damaged, or whose backups are of other or newer data.

@@ -33,7 +33,7 @@ use tracing::debug;
 
 use super::job::{Error, Machine, blocking};
 use crate::runtime::process::supervise::reset_oom_score;
-use process::{Abandoned, Process, is_locked, repository_in};
+use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, repository_in};
 use snapshot::{SIZE_TAG, Snapshot, TAG};
 
 pub(super) const DUMP_FILE: &str = "dump";
@@ -331,6 +331,20 @@ impl<'a> Restic<'a> {
     /// Deletes a backup that must not be restored.
     pub async fn forget(&self, snapshot: &str) -> Result<(), Error> {
         self.run_locking(&["forget", snapshot], LIST_TIMEOUT).await.map(drop)
+    }
+
+    /// Deletes the files that no backup needs. It repacks none, which would take space. restic refuses this if a backup lacks data.
+    pub async fn free_unused(&self, limit: Duration) -> Result<(), Error> {
+        let arguments = ["prune", "--quiet", "--max-repack-size", "0"];
+        match self.run(&arguments, limit).await {
+            // A backup that was interrupted may still have its lock.
+            Err(error) if is_locked(&error) => {
+                tokio::time::sleep(INTERRUPT_GRACE).await;
+                self.run_locking(&arguments, limit).await
+            }
+            result => result,
+        }
+        .map(drop)
     }
 
     /// Deletes backups, and the data that only they have.

@@ -22,9 +22,11 @@ use crate::transfers::output::ErrorOutput;
 /// The exit code of nice for a program that does not exist.
 const NOT_FOUND: i32 = 127;
 /// Time in which an interrupted restic must end.
-const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
+pub(super) const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
 /// A part of the error about a store that another program has locked.
 const LOCKED: &str = "another program has locked the store";
+/// Parts of the errors, in lower case, with which file systems and servers of S3 refuse more data.
+const FULL: [&str; 4] = ["no space left on device", "quota exceeded", "quotaexceeded", "reached its minimum free"];
 
 /// A running restic, which is interrupted when this value is dropped.
 #[derive(Debug)]
@@ -63,6 +65,12 @@ impl Abandoned {
 /// Whether restic has failed because of another program's lock.
 pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
+}
+
+/// Whether restic has failed for lack of space. The errors of a dump command do not count.
+pub(in crate::transfers) fn is_full(error: &Error) -> bool {
+    let text = error.text.to_lowercase();
+    text.starts_with("the store ") && FULL.iter().any(|part| text.contains(part))
 }
 
 pub(super) fn repository_in(environment: &[String]) -> &str {
