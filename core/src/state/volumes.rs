@@ -146,11 +146,37 @@ impl State {
         })
     }
 
+    /// Returns the copy to which all writers of a volume are tied, if other nodes have copies in use that tasks only read.
+    pub(crate) fn copy_of_writers(&self, name: &str) -> Option<&Volume> {
+        let used = self.volumes.copies(name.to_owned()).filter(|row| !row.is_spare);
+        let (untied, tied): (Vec<&Volume>, Vec<&Volume>) = used.partition(|row| row.is_untied);
+        if untied.is_empty() || tied.len() != 1 {
+            return None;
+        }
+        let writers: Vec<&Service> = self.services_mounting(name).filter(|it| may_write(&it.spec, name)).collect();
+        if writers.is_empty() || writers.iter().any(|it| volume::binding_mounts(&it.spec).next().is_none()) {
+            return None;
+        }
+        // A task may have started with another copy while its service allowed empty volumes.
+        let mut others = untied.iter().flat_map(|row| self.tasks_of_node(row.node));
+        let has_other_writer = others.any(|task| task.holds_resources() && writes(self, task, name));
+        if has_other_writer { None } else { Some(tied[0]) }
+    }
+
     /// Whether the paths and anonymous volumes of a service can hold up its tasks and a drain. Services from before
     /// [`SAFETY_FORMAT`] move as they always did.
     pub(crate) fn guards_data_of(&self, service: &Service) -> bool {
         self.format() >= SAFETY_FORMAT && service.created_at_ms >= self.meta.data_guarded_since_ms
     }
+}
+
+fn may_write(spec: &ServiceSpec, name: &str) -> bool {
+    volume::local_mounts(spec).any(|mount| !mount.read_only && volume::may_be_named(mount, spec, name))
+}
+
+fn writes(state: &State, task: &Task, name: &str) -> bool {
+    state.spec_of(task).is_some_and(|spec| may_write(spec, name))
+        && volumes_of(state, task).iter().any(|own| own == name)
 }
 
 /// Whether the slot or its data has left an untied copy. The data may now be on a node that the slot has never had.

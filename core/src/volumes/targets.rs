@@ -4,7 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::transfers::{MoveRequest, binding_names, check_restore, check_target, slots_mounting, volumes_to_move};
+use super::transfers::{
+    MoveRequest, binding_names, check_restore, check_target, ready_copy_of_writers, slots_mounting, volumes_to_move,
+};
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{Transfer, TransferChange, TransferWork};
 use crate::model::{Availability, Node, NodeId, NodeState, ServiceSpec, TransferId, Volume, text, volume};
@@ -139,6 +141,9 @@ pub fn plan_replacement(
 /// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
 /// if possible with their other volumes, and without an earlier copy.
 pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
+    if let Some(home) = ready_copy_of_writers(state, name) {
+        return Ok(home.node);
+    }
     let used: Vec<&Volume> = state.volumes().copies(name.to_owned()).filter(|copy| !copy.is_spare).collect();
     if used.len() > 1 {
         let nodes = text::list(used.iter().map(|copy| &copy.node_name));

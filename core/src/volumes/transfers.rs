@@ -228,6 +228,7 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 /// Checks that a restore leaves tasks that can run now with a node. Those that wait for their volumes lose nothing, and the
 /// volumes of a lost node are restored one after the other.
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
+    volumes.iter().try_for_each(|name| check_reaches_writers(state, name, node))?;
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
     let is_other_home =
@@ -235,6 +236,23 @@ pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(
     let is_in_place = volumes.iter().all(|name| state.volumes().nodes_with(name).any(|home| home == node.id));
     let is_split = !is_in_place && companion_on(state, volumes, is_other_home).is_some();
     if is_moved || is_placeable || is_split { check_target(state, volumes, node) } else { Ok(()) }
+}
+
+/// Returns the [copy of the writers](State::copy_of_writers) if its node is ready.
+pub(super) fn ready_copy_of_writers<'a>(state: &'a State, name: &str) -> Option<&'a Volume> {
+    state.copy_of_writers(name).filter(|copy| state.node(copy.node).is_some_and(|node| node.state == NodeState::Ready))
+}
+
+/// Refuses to fill the copy of a reader while the writers would stay with their own.
+fn check_reaches_writers(state: &State, name: &str, node: &Node) -> Result<(), String> {
+    let Some(home) = ready_copy_of_writers(state, name) else { return Ok(()) };
+    if home.node == node.id || state.volumes().nodes_with(name).all(|other| other != node.id) {
+        return Ok(());
+    }
+    Err(format!(
+        "the tasks that write {name} would stay with its copy on {0}, and {1} has only that of a reader; use `--to {0}`",
+        home.node_name, node.name
+    ))
 }
 
 /// Returns the transfer or the task that a transfer waits for, as text.
@@ -364,7 +382,7 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
         TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => return None,
     };
     let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
-    let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready());
+    let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready() && task.node == Some(row.node));
     let tasks: Vec<&Task> = ready.filter(|task| service.is_empty() || name_of(task) == service).collect();
     let names: BTreeSet<&str> = tasks.iter().map(|task| name_of(task)).collect();
     let volume = &row.volumes[0];

@@ -67,6 +67,13 @@ impl State {
         let mut tasks: Vec<&Task> = self.tasks_mounting(&row.volumes).collect();
         tasks.extend(self.tasks_next_to(&row.volumes, &self.companions_of(row)));
         tasks.retain(|task| !row.successors.contains(&task.id));
+        // The readers on other nodes have copies that the transfer does not touch.
+        if let [name] = &row.volumes[..]
+            && self.is_in_place(row)
+            && let Some(home) = self.copy_of_writers(name)
+        {
+            tasks.retain(|task| task.node == Some(row.node) || task.node == Some(home.node));
+        }
         tasks
     }
 
@@ -103,8 +110,12 @@ impl State {
         live.filter(|task| volumes_of(self, task).iter().any(|name| volumes.contains(name)))
     }
 
-    /// Returns the only copy of a volume that tasks use.
+    /// Returns the only copy of a volume that tasks use, apart from those that a global service only reads.
     pub fn only_copy(&self, name: &str) -> Result<&Volume, Refusal> {
+        self.copy_of_writers(name).map_or_else(|| self.only_copy_with_readers(name), Ok)
+    }
+
+    fn only_copy_with_readers(&self, name: &str) -> Result<&Volume, Refusal> {
         match self.volumes.copies(name.to_owned()).filter(|row| !row.is_spare).collect::<Vec<_>>()[..] {
             [row] => Ok(row),
             [] => refuse(format!("there is no volume {name}; `goatctl volume ls` lists the volumes")),
@@ -205,6 +216,8 @@ impl State {
     }
 
     fn check_move(&self, name: &str, from: NodeId, to: NodeId, overwrites: bool) -> Result<(), Refusal> {
+        // The switch would take a move into a reader's copy for a restore in place, and leave the source in use.
+        self.only_copy_with_readers(name)?;
         self.check_is_on(name, from)?;
         self.check_node(from, name)?;
         match self.volumes.get(name, to) {

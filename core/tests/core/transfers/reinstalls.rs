@@ -5,8 +5,10 @@ use goat_core::model::transfer::TransferPhase;
 use goat_core::model::volume::FoundVolume;
 use goat_core::model::{Mode, NodeId, ServiceSpec};
 use goat_core::state::command::Action;
+use goat_core::volumes::targets::restore_target;
+use goat_core::volumes::transfers::check_restore;
 
-use super::backups::{restore, with_schedule};
+use super::backups::{follow_schedule, restore, with_schedule};
 use super::{DB, SOURCE, TARGET, advance_to, home, lose, running, start_move};
 use crate::support::{Leader, Registration};
 use crate::volumes::mounting;
@@ -125,4 +127,31 @@ fn the_empty_copy_of_a_reader_does_not_pass_for_the_data_under_another_name() {
     report(&mut leader, with_empty, &empty);
     report(&mut leader, with_data, &data);
     assert_eq!(leader.nodes_of(DB), [with_data].into());
+}
+
+#[test]
+fn a_backup_saves_the_copy_of_the_writer_next_to_a_global_reader() {
+    for method in [BackupMethod::Pause, BackupMethod::Stop] {
+        let mut leader = with_schedule(method);
+        start_global_reader(&mut leader);
+        assert_eq!(home(&leader), SOURCE);
+        follow_schedule(&mut leader, 1);
+        finish(&mut leader);
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+        leader.start(3, ServiceSpec { name: "writer".into(), mode: Mode::Global, ..mounting("data", 1) });
+        assert!(leader.state.only_copy("data").is_err(), "each copy has data of its own now");
+    }
+}
+
+#[test]
+fn a_restore_fills_the_copy_of_a_reader_only_if_that_of_the_writer_is_lost() {
+    let check = |leader: &Leader| {
+        check_restore(&leader.state, &["data".to_owned()], leader.state.node(TARGET).expect("it has joined"))
+    };
+    let mut leader = with_schedule(BackupMethod::Pause);
+    start_global_reader(&mut leader);
+    assert_eq!(restore_target(&leader.state, "data"), Ok(SOURCE));
+    assert!(check(&leader).is_err_and(|text| text.ends_with("`--to w1`")));
+    lose(&mut leader, SOURCE);
+    assert_eq!(check(&leader), Ok(()));
 }
