@@ -66,6 +66,7 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_life: Option<LifeId>,
     /// Whether a restore or an import made this copy a spare one, so that no other copy has its last writes.
+    /// The mark stays while only untied tasks read the copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_diverged: bool,
     /// Whether only tasks have used this copy that take the volume of any node, such as those of a global service.

@@ -9,7 +9,8 @@ const MAX_WARNINGS: usize = 5;
 /// Returns one warning for each such copy on a node that is ready.
 pub fn copy_warnings(state: &State) -> Vec<String> {
     let is_ready = |row: &&Volume| state.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
-    let spares = state.volumes().after(None).filter(|row| row.is_spare && !row.is_untied).filter(is_ready);
+    let is_left = |row: &&Volume| if row.is_spare { !row.is_untied } else { row.is_diverged };
+    let spares = state.volumes().after(None).filter(is_left).filter(is_ready);
     let mut copies = spares.filter_map(|spare| warning(state, spare));
     let mut warnings: Vec<String> = copies.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(copies.count()).filter(|count| *count > 0);
@@ -19,7 +20,7 @@ pub fn copy_warnings(state: &State) -> Vec<String> {
 
 fn warning(state: &State, spare: &Volume) -> Option<String> {
     let Volume { name, node_name: on, .. } = spare;
-    let used = state.only_copy(name).ok()?;
+    let used = state.only_copy(name).ok().filter(|used| used.node != spare.node)?;
     if state.node(used.node).is_none_or(|node| node.state == NodeState::Down) {
         // The warning about a backup compares it with this copy.
         let has_backup = state.backups_of(name).is_some_and(|row| row.last.is_some());
@@ -34,7 +35,8 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
     spare.is_diverged.then(|| {
         format!(
             "{on} has an unused copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
-             export {name} {name}-{on}.tar --node {on}`, then delete it with `goatctl volume rm {name} --node {on}`"
+             export {name} {name}-{on}.tar --node {on}`, then delete it with `goatctl volume rm {name} --node {on}`{}",
+            if spare.is_spare { "" } else { " while no task reads it there" }
         )
     })
 }

@@ -300,7 +300,8 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     claimed_by: None,
                     is_spare: false,
                     left_at_ms: 0,
-                    is_diverged: false,
+                    // A reader does not make the data of this copy a part of the volume.
+                    is_diverged: row.is_diverged && is_untied && !writes(state, task, &name),
                     is_untied,
                     last_use: last_use.max(row.last_use),
                     ..row.clone()

@@ -208,9 +208,9 @@ async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failu
             size(volume),
             life_text(&volume.life),
             match (volume.is_spare, volume.is_diverged) {
-                (true, true) => "- (set aside; may have newer data)".into(),
+                (_, true) => "- (set aside; may have newer data)".into(),
                 (true, false) => "- (an earlier copy)".into(),
-                (false, _) => or_dash(&volume.services.join(", ")),
+                (false, false) => or_dash(&volume.services.join(", ")),
             },
         ]
     };

@@ -180,7 +180,8 @@ fn put_with_use(apply: &mut Apply<'_>, row: Volume, found: &FoundVolume) -> bool
         return false;
     }
     // A task that the row does not know has written this copy, so no move that the row knows has taken that data along.
-    volumes::put(apply.state, apply.rows, Volume { last_use, is_diverged: row.is_spare, ..row });
+    let is_of_reader = row.is_untied && (row.is_diverged || apply.state.copy_of_writers(&row.name).is_some());
+    volumes::put(apply.state, apply.rows, Volume { last_use, is_diverged: row.is_spare || is_of_reader, ..row });
     let state = &*apply.state;
     let has_tasks = state.tasks_mounting(std::slice::from_ref(&found.name)).next().is_some();
     // The end of a restore decides with the reports of all nodes.

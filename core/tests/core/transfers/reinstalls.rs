@@ -4,6 +4,7 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::model::volume::FoundVolume;
 use goat_core::model::{Mode, NodeId, ServiceSpec};
+use goat_core::problems::copies::copy_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::restore_target;
 use goat_core::volumes::transfers::check_restore;
@@ -154,4 +155,14 @@ fn a_restore_fills_the_copy_of_a_reader_only_if_that_of_the_writer_is_lost() {
     assert!(check(&leader).is_err_and(|text| text.ends_with("`--to w1`")));
     lose(&mut leader, SOURCE);
     assert_eq!(check(&leader), Ok(()));
+}
+
+#[test]
+fn a_copy_stays_set_aside_while_a_global_service_reads_it() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(TARGET, true));
+    finish(&mut leader);
+    start_global_reader(&mut leader);
+    assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_diverged));
+    assert!(copy_warnings(&leader.state).concat().starts_with("w1 has an unused copy of data"));
 }
