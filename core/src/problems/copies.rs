@@ -6,16 +6,34 @@ use crate::state::State;
 /// Copies that are shown one by one.
 const MAX_WARNINGS: usize = 5;
 
-/// Returns one warning for each such copy on a node that is ready.
+/// Returns one warning for each such copy on a node that is ready, and for each needed volume that has left with its node.
 pub fn copy_warnings(state: &State) -> Vec<String> {
     let is_ready = |row: &&Volume| state.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
     let is_left = |row: &&Volume| if row.is_spare { !row.is_untied } else { row.is_diverged };
     let spares = state.volumes().after(None).filter(is_left).filter(is_ready);
-    let mut copies = spares.filter_map(|spare| warning(state, spare));
+    let gone = state.volumes().after(None).filter_map(|row| former_node_warning(state, row));
+    let mut copies = gone.chain(spares.filter_map(|spare| warning(state, spare)));
     let mut warnings: Vec<String> = copies.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(copies.count()).filter(|count| *count > 0);
     warnings.extend(more.map(|count| format!("{count} more unused copies need attention: `goatctl volume ls`")));
     warnings
+}
+
+fn former_node_warning(state: &State, copy: &Volume) -> Option<String> {
+    let Volume { name, node_name: on, node, .. } = copy;
+    if copy.is_spare || copy.is_untied || !state.is_node_gone(*node) {
+        return None;
+    }
+    // Other warnings name a backup or an earlier copy.
+    let has_backup = state.backups_of(name).is_some_and(|row| row.last.is_some());
+    let has_other_copy = state.volumes().copies(name.clone()).any(|it| !it.is_untied && !state.is_node_gone(it.node));
+    if has_backup || has_other_copy || state.services_mounting(name).all(|service| service.removed) {
+        return None;
+    }
+    Some(format!(
+        "the volume {name} is on the former node {on}, and has no backup; join a worker that has its data, or give that up with \
+         `goatctl volume rm {name} --node {node} --forget`"
+    ))
 }
 
 fn warning(state: &State, spare: &Volume) -> Option<String> {

@@ -18,7 +18,7 @@ pub(super) fn warnings(state: &State, now_ms: u64, managers: &[v1::Peer]) -> imp
     let addresses: Vec<_> = managers.iter().map(|manager| manager.address.clone()).collect();
     // After a change of leader, two managers may have noticed the same problem.
     let noticed: BTreeSet<_> = managers.iter().flat_map(|manager| manager.worker_problems.iter().cloned()).collect();
-    let of_state = silence_warning(state, now_ms).into_iter().chain(state.freeze().map(freeze_warning));
+    let of_state = silence_warning(state.nodes(), now_ms).into_iter().chain(state.freeze().map(freeze_warning));
     of_state
         .chain(loopback_warning(state.nodes(), &addresses))
         .chain(third_worker_warning(state))
@@ -73,9 +73,11 @@ fn third_worker_warning(state: &State) -> Option<String> {
 }
 
 /// The warning if no worker responds, or if half of them fell silent at once.
-fn silence_warning(state: &State, now_ms: u64) -> Option<String> {
+fn silence_warning<'a>(nodes: impl Iterator<Item = &'a Node>, now_ms: u64) -> Option<String> {
+    // A worker that has joined again counts once, with its new identity.
+    let nodes: Vec<&Node> = nodes.filter(|node| node.state != NodeState::Down || !node.has_lost_its_name()).collect();
     let is_recent = |node: &&Node| now_ms.saturating_sub(node.state_since_ms) < MASS_FAILURE_WINDOW_MS;
-    let of_state = |wanted: NodeState| state.nodes().filter(move |node| node.state == wanted);
+    let of_state = |wanted: NodeState| nodes.iter().copied().filter(move |node| node.state == wanted);
     let down = of_state(NodeState::Down).filter(is_recent).count();
     let (silent, ready) = (of_state(NodeState::Disconnected).count(), of_state(NodeState::Ready).count());
     if silent > 0 && ready == 0 {
@@ -150,6 +152,16 @@ mod tests {
             number: 0,
             version: Version(0),
         }
+    }
+
+    #[test]
+    fn former_identities_are_not_silent_workers() {
+        let mut nodes = [node(1, "", NodeState::Ready), node(2, "", NodeState::Down), node(3, "", NodeState::Down)];
+        assert!(silence_warning(nodes.iter(), 0).is_some());
+        for former in &mut nodes[1..] {
+            former.name = former.id.to_string();
+        }
+        assert_eq!(silence_warning(nodes.iter(), 0), None);
     }
 
     #[test]

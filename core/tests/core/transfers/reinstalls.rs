@@ -166,3 +166,13 @@ fn a_copy_stays_set_aside_while_a_global_service_reads_it() {
     assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_diverged));
     assert!(copy_warnings(&leader.state).concat().starts_with("w1 has an unused copy of data"));
 }
+
+#[test]
+fn status_names_a_volume_that_has_left_with_its_node() {
+    let mut leader = running(mounting("data", 1));
+    lose(&mut leader, SOURCE);
+    leader.done(Action::RemoveNode { node: SOURCE });
+    assert!(copy_warnings(&leader.state).concat().starts_with("the volume data is on the former node w1"));
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    assert!(copy_warnings(&leader.state).is_empty());
+}
