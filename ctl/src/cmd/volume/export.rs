@@ -23,6 +23,7 @@ pub async fn export(
 ) -> Result<(), Failure> {
     let client = &context.client;
     let volume = find(client, name, node).await?;
+    check_has_node(&volume)?;
     let is_stdout = destination == Path::new("-");
     if is_stdout && io::stdout().is_terminal() {
         return Err(Failure::usage("an archive is not written to a terminal")
@@ -86,6 +87,15 @@ async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volum
     }
 }
 
+fn check_has_node(copy: &Volume) -> Result<(), Failure> {
+    let Volume { name, node, .. } = copy;
+    if !copy.node_state.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("this copy of {name} is on {node}, which was removed from the cluster"))
+        .with_hint("join that machine again and repeat this command, or copy the files from its disk"))
+}
+
 /// Refuses an empty volume that a person has created in place of the copy, and names one with files.
 fn check_is_original(copy: &Volume, sizes: &sizes::Sizes) -> Result<(), Failure> {
     let Volume { name, node, .. } = copy;
@@ -123,6 +133,9 @@ async fn download(
 ) -> Result<(), Failure> {
     let request = ExportVolumeRequest { node: volume.node_id.clone(), volume: volume.name.clone() };
     client.download(request, NodeOperationsClient::export_volume, |part: ArchivePart| write(&part.data)).await.map_err(|failure| {
+        if volume.node_state != "ready" {
+            return failure.with_hint(format!("repeat this command when {} is ready", volume.node));
+        }
         failure.with_hint("the export is incomplete; if a task has changed a file, scale its service to 0 and repeat this command")
     })
 }
@@ -183,6 +196,12 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_copy_of_a_removed_node_is_refused_with_that_reason() {
+        assert!(check_has_node(&Volume::default()).is_err_and(|failure| failure.message.contains("was removed")));
+        assert_eq!(check_has_node(&Volume { node_state: "down".into(), ..Volume::default() }), Ok(()));
+    }
 
     #[test]
     fn a_marked_copy_is_not_exported_without_the_answer_of_its_node() {
