@@ -194,7 +194,7 @@ fn hides_end_of_sqlite_dump(command: &[String]) -> bool {
 pub fn warn_about_pipe(name: &str, command: &[String]) {
     if hides_end_of_sqlite_dump(command) {
         print_stderr(&format!(
-            "warning: the pipe in the dump of {name} hides SQLite's report of damage, also with pipefail, so an unusable dump \
+            "warning: the pipe in the dump of {name} may hide SQLite's report of damage, also with pipefail, so an unusable dump \
              may displace good ones; leave out the compression, which restic does itself"
         ));
     } else if has_unchecked_pipe(command) {

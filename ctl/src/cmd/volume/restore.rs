@@ -219,10 +219,6 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
     let catalogue = Catalogue(backups.iter().map(stored).collect());
     let chosen = catalogue.choose(wanted).map_err(Failure::failed)?;
-    if id.is_empty() && backups.iter().any(|it| it.id == chosen.id && it.has_other_command) {
-        let text = format!("the newest dump, {:.8}, was made by hand with another command", chosen.id);
-        return Err(Failure::failed(text).with_hint("choose one with --backup"));
-    }
     // The list does not say which backups a user has confirmed, so only the node's verdict is certain.
     if id.is_empty() && !chosen.is_confirmed {
         let text = format!("the newest dump, {:.8}, is far smaller than an earlier backup", chosen.id);
