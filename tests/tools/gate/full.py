@@ -72,6 +72,15 @@ def dockers(gate: Sequence[Job]) -> list[Job]:
     return jobs + [with_docker("unstable+upgrade", drill(name)) for name in ("docker-restart", "network-repair")]
 
 
+def newest_restic(gate: Sequence[Job]) -> list[Job]:
+    wrapper = "tests/tools/with-restic"
+    by_name = {job.name: job for job in gate}
+    tests = [by_name[f"scenarios/volumes/{file}"] for file in ("stores", "backups")]
+    # The tests have no route to a mirror.
+    download = alone("newest-restic/download", wrapper, "restic", "version", network=Network.MACHINE)
+    return [download, *(replace(job, name=f"newest-restic/{job.name}", command=[wrapper, *job.command]) for job in tests)]
+
+
 def packages(_gate: Sequence[Job]) -> list[Job]:
     in_container = ["tests/tools/package", "--programs", str(BUILT)] if os.geteuid() == 0 else ["echo", "not run: requires root"]
     return [alone("packages/container", *in_container), alone("packages/machine", "tests/tools/machine", BUILT)]
@@ -112,6 +121,7 @@ PARTS: dict[str, Callable[[Sequence[Job]], list[Job]]] = {
     "peers": peers,
     "drills": drills,
     "dockers": dockers,
+    "newest-restic": newest_restic,
     "packages": packages,
     "mutations": mutations,
     "rustdoc": rustdoc,
