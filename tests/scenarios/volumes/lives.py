@@ -71,6 +71,9 @@ def test_an_empty_start_is_not_saved_until_its_data_is_back_or_confirmed(cluster
     first_life = life_of(cluster)
     labels = json.loads(cluster.docker(cluster.node_of("data"), "/volumes/data"))["Labels"]
     assert labels["io.goat.life"] == first_life
+    for words in (["ls"], ["backups"], ["backups", "data"]):
+        header, row = cluster.goatctl("volume", *words).splitlines()
+        assert row[header.index("LIFE") :].split()[0] == first_life
 
     cluster.remove_services()
     cluster.remove_volumes()

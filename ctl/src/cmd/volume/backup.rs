@@ -381,10 +381,11 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
             age(row.last_at_ms),
             if row.last_at_ms == 0 { "-".into() } else { format_bytes(row.last_size_bytes) },
             or_dash(&time_until(row.next_at_ms).unwrap_or_default()),
+            life_text(&row.life),
             problem(row),
         ]
     };
-    let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "PROBLEM"];
+    let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "LIFE", "PROBLEM"];
     context.out.list(&rows, to_json, &header, row)
 }
 
