@@ -131,6 +131,11 @@ def test_a_command_that_reports_an_error_has_failed_whatever_its_exit_code(clust
     expect(cluster.refusal("volume", "backup", "data", "--dump", "sh -c 'pg_dump | gzip'"), "pg_dump: not found")
     wait_until("the interrupted restic has left no lock", lambda: not locks(directory / "store"))
     assert len(json.loads(restic(directory / "store", "snapshots", "--json"))) == 1
+    remarks = "sh -c 'cat >/data/db; echo one row >&2'"
+    loaded = cluster.attempt("volume", "restore", "data", "--force", "--load", remarks, "--monitor", "0")
+    assert loaded.returncode == 0, loaded.stderr
+    expect(loaded.stderr, "error output:\n  one row")
+    assert [row["phase"] for row in cluster.read("volume", "transfers") if row["output"] == "one row"] == ["done"]
     complains = "sh -c 'cat >/dev/null; echo ERROR: duplicate key >&2'"
     expect(cluster.refusal("volume", "restore", "data", "--force", "--load", complains), "ERROR: duplicate key")
 
