@@ -221,11 +221,15 @@ def test_a_drain_asks_on_a_terminal_before_it_stops_a_service(cluster: Cluster) 
 
 
 def test_a_drain_in_a_script_warns_and_goes_on(cluster: Cluster) -> None:
-    create_with_rows(cluster, "scripted")
+    # The task records what goatctl has printed by the time of its signal.
+    script = "trap 'cp /data/log /data/seen; exit' TERM; touch /data/ready; sleep 9999 & wait"
+    cluster.create_container_service("pg", script, "--mount", "scripted:/data")
     home = cluster.node_of("scripted")
-    drained = cluster.attempt("node", "drain", home)
-    assert drained.returncode == 0
-    expect(drained.stderr, "the drain stops tasks of pg", f"goatctl node drain {home} --move-volumes")
+    files = cluster.files("scripted")
+    wait_until("pg handles the signal", (files / "ready").exists)
+    with cluster.in_background("node", "drain", home, log=files / "log") as drain:
+        assert drain.wait(TIMEOUT_SECONDS) == 0
+    expect((files / "seen").read_text(), "the drain stops tasks of pg", f"goatctl node drain {home} --move-volumes")
     assert not cluster.running("pg")
 
 
