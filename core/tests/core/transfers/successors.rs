@@ -1,12 +1,13 @@
 //! A service that is healthy before a transfer is healthy after it.
 
 use goat_core::model::backup::BackupMethod;
+use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
 use goat_core::model::transfer::{TransferChange, TransferPhase};
 use goat_core::model::{Availability, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::{plan_move, restore_target};
-use goat_core::volumes::transfers::MoveRequest;
+use goat_core::volumes::transfers::{MoveRequest, ONE_OFF_WAIT_MS, plan_timed};
 
 use super::backups::{follow_schedule, restore, scheduled, with_schedule};
 use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, home, lose, phase, report, running, start_move};
@@ -124,6 +125,53 @@ fn a_backup_waits_for_a_step_that_another_service_awaits() {
     advance_to(&mut leader, TransferPhase::Done);
     leader.run_workers();
     assert_eq!(leader.picture(DB), ["1 complete w1"]);
+}
+
+fn with_awaited_step() -> Leader {
+    let mut leader = running(restarting(RestartCondition::No, mounting("data", 1)));
+    let mut web = plain_spec("web", 1);
+    web.placement.after = vec!["db".into()];
+    leader.start(2, web);
+    leader
+}
+
+fn with_one_off_service() -> Leader {
+    let mut spec = restarting(RestartCondition::No, mounting("data", 1));
+    spec.labels.insert(STACK_LABEL.into(), "shop".into());
+    running(spec)
+}
+
+#[test]
+fn a_move_waits_for_a_step_or_a_one_off_service_and_does_not_repeat_it() {
+    for mut leader in [with_awaited_step(), with_one_off_service()] {
+        let task = leader.newest(DB, 1).id;
+        start_move(&mut leader);
+        report(&mut leader, Ok(()));
+        leader.run_workers();
+        assert_eq!(phase(&leader), TransferPhase::Preparing);
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+        leader.report(task, TaskState::Complete);
+        advance_to(&mut leader, TransferPhase::Done);
+        leader.run_workers();
+        assert_eq!(home(&leader), TARGET);
+        assert_eq!(leader.picture(DB), ["1 complete w1"]);
+    }
+}
+
+#[test]
+fn a_move_fails_and_stops_nothing_if_a_step_or_a_one_off_service_does_not_complete() {
+    for mut leader in [with_awaited_step(), with_one_off_service()] {
+        let task = leader.newest(DB, 1).id;
+        start_move(&mut leader);
+        let due_ms = leader.state.transfer(TRANSFER).expect("it has started").started_at_ms + ONE_OFF_WAIT_MS;
+        assert!(plan_timed(&leader.state, due_ms - 1, TRANSFER).is_none());
+        let failure = plan_timed(&leader.state, due_ms, TRANSFER).expect("the wait has ended");
+        leader.done(Action::ChangeTransfers(failure));
+        leader.run_workers();
+        assert!(error(&leader).contains("db has not completed within"), "{}", error(&leader));
+        assert!(leader.task(task).is_ready());
+        assert_eq!(home(&leader), SOURCE);
+    }
 }
 
 #[test]
