@@ -1,0 +1,47 @@
+"""A restic that is too old, and one that waits for a bucket without end. Scripts stand in for them."""
+
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from support.cluster import Cluster, docker_cluster
+from support.programs import expect
+from support.restic import PASSWORD, restic
+
+pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
+
+
+@pytest.fixture
+def cluster(programs: Path, directory: Path) -> Iterator[Cluster]:
+    """A cluster with a service `db`, whose nodes run the script `hook` of the directory before restic."""
+    (directory / "hook").touch()
+    (directory / "restic").write_text(f'#!/bin/sh\n. {directory}/hook\nexec {shutil.which("restic")} "$@"\n')
+    (directory / "restic").chmod(0o755)
+    with mock.patch.dict(os.environ, PATH=f"{directory}:{os.environ['PATH']}"), docker_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        cluster.create_container_service("db", ":", "--mount", "data:/data")
+        (cluster.files("data") / "db").write_text("rows")
+        yield cluster
+
+
+def backup(store: Path) -> list[object]:
+    return ["volume", "backup", "data", "--stop", "--store", store, "--password-secret", "password", "--monitor", "0"]
+
+
+def test_a_store_is_created_although_restic_waits_for_its_bucket(cluster: Cluster, directory: Path) -> None:
+    store = directory / "store"
+    hang = "echo 'Stat(<config/>) returned error, retrying after 1s: The specified bucket does not exist' >&2; exec sleep 900"
+    (directory / "hook").write_text(f'case "$*" in *"cat config") [ -e {store}/config ] || {{ {hang}; }};; esac')
+    cluster.goatctl(*backup(store))
+    assert restic(store, "dump", "latest", "/_data/db") == "rows"
+
+
+def test_a_restic_that_is_too_old_is_named_and_stops_nothing(cluster: Cluster, directory: Path) -> None:
+    (directory / "hook").write_text('[ "$1" != version ] || exec echo restic 0.12.1 compiled with go1.18.1 on linux/amd64')
+    (task,) = cluster.running("db")
+    expect(cluster.refusal(*backup(directory / "store")), "restic 0.12.1 is older than 0.14", "upgrade it on the node")
+    assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+    assert not (directory / "store/config").exists()
