@@ -1,0 +1,48 @@
+"""A node whose disk is nearly full gets no new tasks, but starts the one that a backup has stopped."""
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from support.cluster import WORKERS, Cluster, docker_cluster
+from support.programs import run
+from support.restic import PASSWORD, restic
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
+
+DISK_BYTES = 1 << 30
+# The pressure begins below 5 %.
+FREE_BYTES = 45 << 20
+
+
+@pytest.fixture
+def cluster(programs: Path) -> Iterator[Cluster]:
+    """A cluster on a small file system of its own."""
+    # A prefix would make the paths of Docker's sockets too long.
+    with tempfile.TemporaryDirectory(prefix="") as disk:
+        run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "small", disk)
+        try:
+            with mock.patch.object(tempfile, "tempdir", disk), docker_cluster(programs) as cluster:
+                yield cluster
+        finally:
+            run("umount", "--lazy", disk)
+
+
+def test_a_task_starts_again_after_a_backup_on_a_full_node(cluster: Cluster) -> None:
+    cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    (cluster.files("data") / "db").write_text("rows")
+    (stopped,) = cluster.running("db")
+    disk = shutil.disk_usage(cluster.root)
+    assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
+    run("fallocate", "--length", disk.free - FREE_BYTES, cluster.root / "filler")
+    wait_until("the nodes report the pressure", lambda: cluster.goatctl("node", "ls").count("disk-pressure") == len(WORKERS))
+    store = cluster.root / "store"
+    cluster.goatctl("volume", "backup", "data", "--stop", "--store", store, "--password-secret", "password", "--monitor", "0")
+    (task,) = cluster.running("db")
+    assert task["id"] != stopped["id"]
+    assert cluster.goatctl("exec", "db.1", "cat", "/data/db") == restic(store, "dump", "latest", "/_data/db") == "rows"
