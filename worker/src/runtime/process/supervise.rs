@@ -99,8 +99,11 @@ fn detach() {
 /// Resets a lowered OOM score: the agent's unit may protect the agent from the OOM killer, but a task that uses up the
 /// memory must not be protected. `process` is the directory in `/proc`.
 pub(crate) fn reset_oom_score(process: &str) {
-    let path = format!("/proc/{process}/oom_score_adj");
-    let score = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<i32>().ok());
+    reset_lowered_score(Path::new(&format!("/proc/{process}/oom_score_adj")));
+}
+
+fn reset_lowered_score(path: &Path) {
+    let score = std::fs::read_to_string(path).ok().and_then(|text| text.trim().parse::<i32>().ok());
     if score.is_some_and(|score| score < 0) {
         let _ = std::fs::write(path, "0");
     }
@@ -238,4 +241,20 @@ impl SupervisedTask {
 
 pub(super) fn exit_code(status: ExitStatus) -> Option<i32> {
     status.code().or_else(|| status.signal().map(|signal| 128 + signal))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A plain file stands in for the kernel's, in which a score below 0 requires `CAP_SYS_RESOURCE`.
+    #[test]
+    fn only_a_lowered_oom_score_is_reset() {
+        let file = tempfile::NamedTempFile::new().expect("it can be created");
+        for (inherited, expected) in [("-500\n", "0"), ("-1\n", "0"), ("300\n", "300\n")] {
+            std::fs::write(file.path(), inherited).expect("it is writable");
+            reset_lowered_score(file.path());
+            assert_eq!(std::fs::read_to_string(file.path()).expect("it is readable"), expected);
+        }
+    }
 }
