@@ -157,6 +157,11 @@ fn row_of_store(apply: &Apply<'_>, volume: &str, settings: &BackupSettings) -> O
     apply.state.backups_in(volume, &settings.store).cloned()
 }
 
+/// Whether a dump by hand has another command than the schedule or stack, and so says nothing about their backups.
+fn is_other_dump(state: &State, row: &VolumeBackups, settings: &BackupSettings) -> bool {
+    state.format() >= LIVES_FORMAT && row.settings.keeps_other_dump(&settings.method)
+}
+
 /// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
 pub(in crate::state) fn record_success(
     apply: &mut Apply<'_>,
@@ -172,12 +177,13 @@ pub(in crate::state) fn record_success(
     if let Some(row) = row_of_store(apply, volume, settings) {
         let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
         let is_dump = matches!(settings.method, BackupMethod::Dump { .. }) && apply.state.format() >= LIVES_FORMAT;
+        let failure = row.failure.clone().filter(|_| is_other_dump(apply.state, &row, settings));
         let dump_targets = if is_dump { targets_of(apply.state, volume) } else { row.dump_targets.clone() };
         put(
             apply,
             VolumeBackups {
                 last: Some(last),
-                failure: None,
+                failure,
                 life,
                 dump_targets,
                 saved_copy: saved_copy(apply, volume),
@@ -234,7 +240,7 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
 }
 
 pub(in crate::state) fn record_failure(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, error: &str) {
-    if let Some(row) = row_of_store(apply, volume, settings) {
+    if let Some(row) = row_of_store(apply, volume, settings).filter(|row| !is_other_dump(apply.state, row, settings)) {
         let failure = Some(BackupFailure { at_ms: apply.now_ms, error: error.to_owned() });
         put(apply, VolumeBackups { failure, ..row });
     }

@@ -102,6 +102,23 @@ fn the_backup_of_a_lost_node_fails_and_is_late_once() {
 }
 
 #[test]
+fn a_dump_with_another_command_does_not_hide_the_failure_of_the_schedule() {
+    let dump = |command: &str| BackupMethod::Dump { command: vec![command.into()], service: String::new() };
+    let mut leader = with_schedule(dump("all"));
+    leader.advance_clock(HOUR_MS);
+    let id = goat_core::model::TransferId::from_bits(9);
+    let start = plan_timed(&leader.state, leader.now_ms, id).expect("one is due");
+    leader.done(Action::ChangeTransfers(start));
+    let fail = TransferChange::Fail { id, phase: TransferPhase::Preparing, error: "no such role".into() };
+    leader.done(Action::ChangeTransfers(fail));
+    let stored = leader.state.backups_of("data").expect("it is set").settings.clone();
+    let work = TransferWork::Backup(Box::new(BackupSettings { method: dump("part"), schedule: None, ..stored }));
+    leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+    advance_to(&mut leader, TransferPhase::Done);
+    assert!(leader.state.backups_of("data").is_some_and(|row| row.failure.is_some()));
+}
+
+#[test]
 fn the_password_of_backups_cannot_be_removed() {
     let mut leader = with_schedule(BackupMethod::Stop);
     let remove =
