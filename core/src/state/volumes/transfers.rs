@@ -227,6 +227,16 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     // A restore in place replaces only that node's files, so the copies of other nodes stay in use, unless they are lost.
     let in_place = used.iter().find(|row| row.node == node).cloned();
     let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
+    // A copy that a move has left after the last backup may be the only one within reach that has that data.
+    if is_diverged && in_place.is_none() {
+        let is_unsaved = |row: &&Volume| row.is_spare && !apply.state.is_older_than_backup(row);
+        let is_cut_off =
+            used.iter().all(|row| apply.state.node(row.node).is_none_or(|it| it.state != NodeState::Ready));
+        let unsaved: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(is_unsaved).cloned().collect();
+        for row in unsaved.into_iter().filter(|row| is_cut_off && row.node != node) {
+            volumes::put(apply.state, apply.rows, Volume { is_diverged: true, ..row });
+        }
+    }
     for row in used {
         if in_place.as_ref().is_none_or(|filled| replaces_lost_copy(apply.state, filled, &row)) {
             let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, is_diverged, ..row };

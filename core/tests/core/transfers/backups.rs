@@ -130,6 +130,26 @@ fn the_password_of_backups_cannot_be_removed() {
 }
 
 #[test]
+fn a_restore_after_a_loss_sets_aside_the_unsaved_copy_that_a_move_has_left() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    super::start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    let third = leader.register(Registration::current(3));
+    lose(&mut leader, super::TARGET);
+    let id = goat_core::model::TransferId::from_bits(9);
+    let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+    let work = TransferWork::Restore { backup, overwrites: true };
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], third, work)));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+        leader.run_workers();
+    }
+    assert_eq!(super::home(&leader), third);
+    assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_diverged));
+}
+
+#[test]
 fn tasks_wait_while_a_silent_node_may_be_replacing_their_files() {
     let mut leader = with_schedule(BackupMethod::Stop);
     assert!(leader.refused(restore(SOURCE, false)).to_string().contains("--force replaces its data"));
