@@ -81,6 +81,13 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
     let check = |node: &Node| {
         state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string())?;
         check_target(state, &volumes, node)?;
+        // The backups of the node's volumes have gone on into the earlier copy.
+        for name in volumes.iter().filter(|name| state.volumes().get(name, node.id).is_some()) {
+            let mut inside = state.all_backups().filter(|row| row.settings.store.is_inside(name));
+            if inside.any(|row| state.volumes().nodes_with(&row.volume).any(|home| home == node.id)) {
+                state.check_has_no_store(name, None).map_err(|refusal| refusal.to_string())?;
+            }
+        }
         // A user may move the volume of a stopped service first, and change its constraints afterwards.
         if request.to.is_some() {
             return Ok(());

@@ -87,6 +87,24 @@ fn stopped_tasks_start_again_before_old_backups_are_deleted_and_after_a_failure(
 }
 
 #[test]
+fn a_move_does_not_replace_a_copy_that_is_a_store() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    let mut other = mounting("other", 1);
+    other.name = "other".into();
+    other.placement.constraints = vec![crate::support::on_node("w1")];
+    leader.start(2, other);
+    let mut settings = Box::new(leader.state.backups_of("data").expect("it is set").settings.clone());
+    settings.store.repository = "/var/lib/docker/volumes/data/_data/store".into();
+    let set = TransferChange::SetBackups { volume: "other".into(), settings: Some(settings) };
+    leader.done(Action::ChangeTransfers(set));
+    super::start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    let back = super::MoveRequest { to: Some(SOURCE), overwrites: true, ..super::request(false) };
+    assert!(super::plan_move(&leader.state, TRANSFER, &back).is_err_and(|text| text.contains("contains the store")));
+}
+
+#[test]
 fn the_backup_of_a_lost_node_fails_and_is_late_once() {
     let mut leader = with_schedule(BackupMethod::Pause);
     lose(&mut leader, SOURCE);
