@@ -165,6 +165,12 @@ fn order_of(new: &NewTask) -> UpdateOrder {
     new.handover.map_or(UpdateOrder::StopFirst, |handover| handover.order)
 }
 
+/// Whether the task's worker has yet to confirm a stricter lease. An older agent never does.
+fn is_confirmation_due(state: &State, task: &Task) -> bool {
+    let Some(node) = task.node.and_then(|id| state.node(id)) else { return false };
+    node.has_task_leases() && state.wanted_policy(task, node).is_stricter_than(task.lease.confirmed)
+}
+
 /// Returns a successor for a task; `None` if the slot or the service cannot have one now.
 pub(super) fn new_successor(
     builder: &PlanBuilder<'_>,
@@ -180,6 +186,10 @@ pub(super) fn new_successor(
     let has_surge =
         order == UpdateOrder::StopFirst || state.has_free_surge(service, builder.new_successors_of(service) + 1);
     if !is_alone || !has_surge || builder.has_new_successor(incumbent) || builder.stopping.contains(&incumbent.id) {
+        return None;
+    }
+    // If the incumbent's node were lost now, it would run on next to its successor, and no row would count it.
+    if order == UpdateOrder::StartFirst && is_confirmation_due(state, incumbent) {
         return None;
     }
     let newest = state.successor_of(incumbent).unwrap_or(incumbent);
