@@ -4,3 +4,4 @@ pub mod catalogue;
 pub mod node_data;
 pub mod targets;
 pub mod transfers;
+mod turns;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::node_data::unmounted_image_volumes;
+use super::turns;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupMethod, VolumeBackups, place_of};
 use crate::model::transfer::{
@@ -266,6 +267,7 @@ pub fn blocker(state: &State, row: &Transfer) -> Option<String> {
     absent
         .map(|node| format!("node {}", node.name))
         .or_else(|| earlier_backup(state, row).map(Transfer::title))
+        .or_else(|| turns::blocker(state, row))
         .or_else(|| job().map(|spec| format!("the job {}, which must not be interrupted", spec.name)))
         .or_else(|| one_off().map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name)))
 }

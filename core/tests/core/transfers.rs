@@ -6,6 +6,7 @@ mod lives;
 mod reinstalls;
 mod successors;
 mod targets;
+mod turns;
 
 use goat_core::codec::FORMAT;
 use goat_core::model::transfer::{TransferChange, TransferPhase};

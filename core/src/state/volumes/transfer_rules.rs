@@ -55,7 +55,7 @@ impl State {
     }
 
     /// Returns the services that a transfer stops although they mount none of its volumes.
-    fn companions_of(&self, row: &Transfer) -> BTreeSet<ServiceId> {
+    pub(crate) fn companions_of(&self, row: &Transfer) -> BTreeSet<ServiceId> {
         if !row.work.stops_tasks() {
             return BTreeSet::new();
         }

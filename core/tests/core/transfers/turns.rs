@@ -1,0 +1,65 @@
+//! Transfers of two volumes of one service.
+
+use goat_core::model::TransferId;
+use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
+use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
+use goat_core::state::command::Action;
+use goat_core::volumes::transfers::{TransferReport, plan_report};
+
+use super::backups::store;
+use super::{SOURCE, TRANSFER, advance_to, report, running, with_logs};
+use crate::support::Leader;
+
+const SECOND: TransferId = TransferId::from_bits(2);
+
+fn dump() -> BackupMethod {
+    BackupMethod::Dump { command: vec!["dump".into()], service: String::new() }
+}
+
+/// Returns a cluster in which the first backup is copying, and the second one, to another store, is prepared.
+fn with_backups(first: BackupMethod, second: BackupMethod) -> Leader {
+    let mut leader = running(with_logs());
+    leader.done(crate::files::create("password", 9));
+    for (id, volume, method) in [(TRANSFER, "data", first), (SECOND, "logs", second)] {
+        let settings = BackupSettings {
+            store: BackupStore { repository: format!("/srv/{volume}"), ..store() },
+            method,
+            schedule: None,
+            retention: Retention::default(),
+            stack: String::new(),
+            load_command: Vec::new(),
+        };
+        let work = TransferWork::Backup(Box::new(settings));
+        leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![volume.into()], SOURCE, work)));
+    }
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader
+}
+
+fn next_step_of_second(leader: &Leader) -> Option<TransferChange> {
+    let phase = TransferPhase::Preparing;
+    let prepared = TransferReport { id: SECOND, phase, progress: Default::default(), result: Some(Ok(())) };
+    plan_report(&leader.state, SOURCE, &prepared)
+}
+
+#[test]
+fn a_transfer_waits_for_another_one_that_has_its_tasks() {
+    let methods = [BackupMethod::Stop, BackupMethod::Pause, dump()];
+    for first in &methods {
+        for second in &methods {
+            let mut leader = with_backups(first.clone(), second.clone());
+            let are_dumps = *first == dump() && *second == dump();
+            assert_eq!(next_step_of_second(&leader).is_some(), are_dumps, "{second:?} during {first:?}");
+            report(&mut leader, Ok(()));
+            leader.run_workers();
+            assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
+        }
+    }
+}
+
+#[test]
+fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
+    let mut leader = with_backups(BackupMethod::Stop, dump());
+    report(&mut leader, Ok(()));
+    assert_eq!(next_step_of_second(&leader), None);
+}
