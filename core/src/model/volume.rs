@@ -53,7 +53,8 @@ pub struct Volume {
     /// Whether nothing has shown yet that the node has created the volume. Otherwise a task must find it there.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_unconfirmed: bool,
-    /// Whether the node reported this copy when another node had the volume. Tasks use it only if no other copy is left.
+    /// Whether another copy came first or has taken its place. Tied tasks use it only if no other copy is left. It stays spare
+    /// while untied tasks read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_spare: bool,
     /// When a move or a restore made this copy a spare one (Unix ms); 0 if none did.
@@ -66,7 +67,6 @@ pub struct Volume {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_life: Option<LifeId>,
     /// Whether a restore or an import made this copy a spare one, so that no other copy has its last writes.
-    /// The mark stays while only untied tasks read the copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_diverged: bool,
     /// Whether only tasks have used this copy that take the volume of any node, such as those of a global service.
@@ -159,6 +159,11 @@ impl Volume {
     /// Whether this is a spare copy whose data no move has taken along.
     pub const fn has_own_data(&self) -> bool {
         self.is_spare && (self.is_diverged || self.left_at_ms == 0)
+    }
+
+    /// Whether this is a spare copy that was created for an untied task which only reads it.
+    pub const fn is_made_for_reader(&self) -> bool {
+        self.is_spare && self.is_untied && self.left_at_ms == 0
     }
 
     /// Returns the life of the data in this copy.

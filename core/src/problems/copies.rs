@@ -9,7 +9,8 @@ const MAX_WARNINGS: usize = 5;
 /// Returns one warning for each such copy on a node that is ready, and for each needed volume that has left with its node.
 pub fn copy_warnings(state: &State) -> Vec<String> {
     let is_ready = |row: &&Volume| state.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
-    let is_left = |row: &&Volume| if row.is_spare { !row.is_untied } else { row.is_diverged };
+    let is_left =
+        |row: &&Volume| if row.is_spare && !row.is_made_for_reader() { !row.is_untied } else { row.is_diverged };
     let spares = state.volumes().after(None).filter(is_left).filter(is_ready);
     let gone = state.volumes().after(None).filter_map(|row| former_node_warning(state, row));
     let mut copies = gone.chain(spares.filter_map(|spare| warning(state, spare)));

@@ -146,10 +146,15 @@ impl State {
         })
     }
 
-    /// Returns the copy to which all writers of a volume are tied, if other nodes have copies in use that tasks only read.
+    /// Returns the copy to which all writers of a volume are tied, if other nodes have copies that tasks only read.
     pub(crate) fn copy_of_writers(&self, name: &str) -> Option<&Volume> {
-        let used = self.volumes.copies(name.to_owned()).filter(|row| !row.is_spare);
-        let (untied, tied): (Vec<&Volume>, Vec<&Volume>) = used.partition(|row| row.is_untied);
+        let mounts_it = |task: &Task| task.holds_resources() && volumes_of(self, task).iter().any(|own| own == name);
+        let is_read = |row: &Volume| {
+            self.format() >= LIVES_FORMAT
+                && self.tasks_of_node(row.node).any(|task| mounts_it(task) && !is_bound_to(self, task, name))
+        };
+        let used = self.volumes.copies(name.to_owned()).filter(|row| !row.is_spare || is_read(row));
+        let (untied, tied): (Vec<&Volume>, Vec<&Volume>) = used.partition(|row| row.is_untied || row.is_spare);
         if untied.is_empty() || tied.len() != 1 {
             return None;
         }
@@ -234,6 +239,7 @@ fn ties_other_service(state: &State, copy: &Volume, own: &Service) -> bool {
         |spec: &ServiceSpec| volume::binding_mounts(spec).any(|it| volume::may_be_named(it, spec, &copy.name));
     state.format() >= LIVES_FORMAT
         && !copy.is_untied
+        && !copy.is_spare
         && state.services().any(|other| other.id != own.id && !other.removed && is_tied(&other.spec))
 }
 
@@ -290,7 +296,11 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         // A task that was found running may have another spec than its row says. Its node reports what it uses.
         let is_chosen = is_new && !is_untied && state.format() >= LIVES_FORMAT;
         let last_use = if is_chosen { task.fencing_token } else { Version(0) };
+        // A task that reads the copy of any node has no say in which one is the volume.
+        let is_reader = is_untied && !writes(state, task, &name);
         let row = match state.volumes.get(&name, node.id) {
+            Some(row) if is_reader && row.claimed_by.is_none() => continue,
+            Some(row) if is_reader => Volume { claimed_by: None, ..row.clone() },
             Some(row) => {
                 let is_untied = is_untied && (row.is_untied || row.is_spare);
                 if row.claimed_by.is_none() && !row.is_spare && row.is_untied == is_untied && last_use <= row.last_use {
@@ -300,14 +310,14 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     claimed_by: None,
                     is_spare: false,
                     left_at_ms: 0,
-                    // A reader does not make the data of this copy a part of the volume.
-                    is_diverged: row.is_diverged && is_untied && !writes(state, task, &name),
+                    is_diverged: false,
                     is_untied,
                     last_use: last_use.max(row.last_use),
                     ..row.clone()
                 }
             }
             None => Volume {
+                is_spare: is_reader && state.volumes.copies(name.clone()).any(|other| !other.is_untied),
                 is_untied,
                 last_use,
                 claimed_by: is_new.then_some(task.id),
@@ -325,7 +335,8 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
 /// Gives a new life to a spare copy that takes the place of the one in use, and lacks data of the last backup. Its own backups
 /// then never displace that one.
 fn with_life_after_return(state: &State, task: &Task, row: Volume) -> Volume {
-    let is_stale = state.volumes.get(&row.name, row.node).is_some_and(|before| state.is_older_than_backup(before));
+    let is_stale = !row.is_spare
+        && state.volumes.get(&row.name, row.node).is_some_and(|before| state.is_older_than_backup(before));
     if state.format() < LIVES_FORMAT || !is_stale || state.volumes.nodes_with(&row.name).next().is_some() {
         return row;
     }

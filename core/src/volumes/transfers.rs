@@ -247,7 +247,7 @@ pub(super) fn ready_copy_of_writers<'a>(state: &'a State, name: &str) -> Option<
 /// Refuses to fill the copy of a reader while the writers would stay with their own.
 fn check_reaches_writers(state: &State, name: &str, node: &Node) -> Result<(), String> {
     let Some(home) = ready_copy_of_writers(state, name) else { return Ok(()) };
-    if home.node == node.id || state.volumes().nodes_with(name).all(|other| other != node.id) {
+    if home.node == node.id || state.volumes().get(name, node.id).is_none() {
         return Ok(());
     }
     Err(format!(

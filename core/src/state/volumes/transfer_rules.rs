@@ -65,6 +65,14 @@ impl State {
     /// Returns the live tasks that must end before a transfer reads or replaces the files. Its own successors are not among them.
     pub fn tasks_stopped_by<'a>(&'a self, row: &'a Transfer) -> Vec<&'a Task> {
         let mut tasks: Vec<&Task> = self.tasks_mounting(&row.volumes).collect();
+        // Tasks may read the spare copy that the transfer replaces.
+        if self.format() >= LIVES_FORMAT && tasks.iter().all(|task| task.node != Some(row.node)) {
+            let is_replaced = |name: &String| row.volumes.contains(name) && self.volumes.get(name, row.node).is_some();
+            let live = self.tasks_of_node(row.node).filter(|task| task.holds_resources());
+            tasks.extend(live.filter(|task| {
+                volumes_of(self, task).iter().any(|name| is_replaced(name) && !is_bound_to(self, task, name))
+            }));
+        }
         tasks.extend(self.tasks_next_to(&row.volumes, &self.companions_of(row)));
         tasks.retain(|task| !row.successors.contains(&task.id));
         // The readers on other nodes have copies that the transfer does not touch.

@@ -229,7 +229,8 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
     // A copy that a move has left after the last backup may be the only one within reach that has that data.
     if is_diverged && in_place.is_none() {
-        let is_unsaved = |row: &&Volume| row.is_spare && !apply.state.is_older_than_backup(row);
+        let is_unsaved =
+            |row: &&Volume| row.is_spare && !row.is_made_for_reader() && !apply.state.is_older_than_backup(row);
         let is_cut_off =
             used.iter().all(|row| apply.state.node(row.node).is_none_or(|it| it.state != NodeState::Ready));
         let unsaved: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(is_unsaved).cloned().collect();

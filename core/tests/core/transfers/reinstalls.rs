@@ -176,3 +176,15 @@ fn status_names_a_volume_that_has_left_with_its_node() {
     leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
     assert!(copy_warnings(&leader.state).is_empty());
 }
+
+#[test]
+fn a_global_reader_takes_no_copy_into_use() {
+    let mut leader = moved();
+    let third = join(&mut leader, 11, "w11");
+    let before = leader.state.volumes().get("data", SOURCE).cloned();
+    start_global_reader(&mut leader);
+    let volumes = leader.state.volumes();
+    assert_eq!(volumes.get("data", SOURCE), before.as_ref());
+    assert!(volumes.get("data", third).expect("a reader runs there").is_made_for_reader());
+    assert_eq!(Vec::from_iter(volumes.nodes_with("data")), [TARGET]);
+}

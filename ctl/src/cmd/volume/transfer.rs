@@ -206,7 +206,8 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     }
     let volumes = context.client.list_volumes().await?;
     let is_there = |name: &String| {
-        volumes.iter().any(|it| it.name == *name && !it.is_spare && [&it.node, &it.node_id].contains(&&node))
+        let mut used = volumes.iter().filter(|it| it.name == *name && !it.is_spare);
+        used.next().is_some_and(|it| [&it.node, &it.node_id].contains(&&node)) && used.next().is_none()
     };
     let left: Vec<String> = names.iter().filter(|name| !is_there(name)).cloned().collect();
     if left.is_empty() {
