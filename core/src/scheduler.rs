@@ -86,6 +86,8 @@ pub struct PlacementRequest<'a> {
     pub followers: &'a [Follower<'a>],
     /// See [`State::resumes_on`].
     pub resumes_on: Option<NodeId>,
+    /// The tasks that transfers have stopped, and whose room is kept.
+    pub returning: &'a [&'a Task],
 }
 
 /// The failures of a slot's last tasks, which decide where the next one is tried.
@@ -107,7 +109,8 @@ pub fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     let is_tied = state
         .spec_of(task)
         .is_some_and(|spec| spec.mode == Mode::Global || volume::local_mounts(spec).next().is_some());
-    let is_alone = is_tied || task.handover.is_some() || task.cause == Cause::Transfer;
+    let is_alone =
+        is_tied || task.handover.is_some() || task.cause == Cause::Transfer || state.resumes_on(task).is_some();
     (task.service, task.spec_version, if is_alone { task.slot } else { 0 })
 }
 
@@ -128,6 +131,8 @@ pub struct Scheduler<'a> {
     addresses: AddressClaims,
     /// The services whose leaving incumbents are no longer counted on their nodes.
     discounted: HashSet<ServiceId>,
+    /// Those of [`State::returning_tasks`] whose slots this plan has not placed.
+    returning: Vec<&'a Task>,
 }
 
 impl<'a> Scheduler<'a> {
@@ -143,6 +148,7 @@ impl<'a> Scheduler<'a> {
             moved_volumes: Vec::new(),
             addresses: AddressClaims::default(),
             discounted: HashSet::new(),
+            returning: state.returning_tasks(),
         }
     }
 
@@ -180,6 +186,7 @@ impl<'a> Scheduler<'a> {
                 used.units.extend(units);
             }
         }
+        self.returning.retain(|other| (other.service, other.slot) != (task.service, task.slot));
         self.claim_volumes(task, spec, node);
         self.addresses.add(self.state, node, spec);
         Ok(node.id)
@@ -238,7 +245,9 @@ impl<'a> Scheduler<'a> {
             addresses: &self.addresses,
             awaited: companions::awaited(self.state, task, spec),
             followers,
-            resumes_on: self.state.resumes_on(task),
+            // For a task that has a node, an eviction asks whether it could go elsewhere.
+            resumes_on: self.state.resumes_on(task).filter(|_| task.node.is_none()),
+            returning: &self.returning,
         };
         let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
         let best = if is_large && task.handover.is_some() {
@@ -346,6 +355,7 @@ impl<'a> Scheduler<'a> {
             awaited: None,
             followers: &[],
             resumes_on: None,
+            returning: &[],
         };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));

@@ -28,6 +28,10 @@ impl Planner {
         for change in &changes.tasks {
             self.observe_task(state, change);
         }
+        // The end of a transfer frees the room that was kept on its source.
+        if !changes.transfer_nodes.is_empty() {
+            self.pending.on_capacity_changed();
+        }
         let has_new_format = std::mem::replace(&mut self.format, state.format()) != state.format();
         if changes.restore_finished || has_new_format {
             self.pending.on_capacity_changed();

@@ -80,7 +80,9 @@ fn join_reasons(counts: &[FilterCount], part: impl Fn(&FilterCount) -> String) -
 }
 
 pub(super) fn first_refusal(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> Option<usize> {
-    Filter::ALL.iter().position(|filter| !filter.passes(candidate, request))
+    let used = candidate.used.with_returning(request.returning, candidate.node.id, request.task);
+    let candidate = Candidate { node: candidate.node, used: &used };
+    Filter::ALL.iter().position(|filter| !filter.passes(&candidate, request))
 }
 
 pub(super) fn count<'a>(
@@ -126,6 +128,7 @@ impl Filter {
             Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),
             Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
+            Self::Constraint if request.resumes_on == Some(node.id) => true,
             Self::Constraint => request.spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node)),
             Self::Cpu => wanted.cpu_millis <= free.cpu_millis,
             Self::Memory => wanted.memory_bytes <= free.memory_bytes,

@@ -175,10 +175,11 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let is_wanted = apply.state.service(task.service).is_some_and(|service| !service.removed);
     let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
     let node_use = apply.state.node_use_for(task, id);
+    let resumes = apply.state.resumes_on(task) == Some(id);
     is_wanted
         && apply.state.awaited_before(task).is_none()
         && apply.state.transfer_holding(task).is_none()
-        && allows_node(spec, node)
+        && (allows_node(spec, node) || (resumes && node.inventory.drivers.contains(&spec.driver)))
         && !apply.state.waits_for_successor(task)
         && apply.state.is_below_limit_per_node(task, id, spec.placement.max_per_node)
         && node_use.tasks < node.inventory.task_limit()
@@ -201,10 +202,13 @@ pub(super) fn fits_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
 
 pub(super) fn has_room(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let Some(node) = apply.state.node(id) else { return false };
-    let node_use = apply.state.node_use_for(task, id);
+    has_room_beside(apply.state, node, &apply.state.node_use_for(task, id), task)
+}
+
+pub(super) fn has_room_beside(state: &State, node: &Node, node_use: &super::NodeUse, task: &Task) -> bool {
     let free = node.inventory.total.minus(node_use.reserved);
     task.reservations.fits_into(free)
-        && addresses::can_keep_addresses(apply.state, task)
+        && addresses::can_keep_addresses(state, task)
         && task.units.iter().all(|unit| !node_use.units.contains(unit))
         && task.ports.iter().all(|port| !node_use.ports.contains_key(&(port.host_port, port.protocol)))
 }

@@ -8,16 +8,19 @@
 //! A successor takes over its slot when its incumbent has ended, as in an update. It stays held as long as the transfer's row
 //! names it. On another node it has no container, since Docker would create the volume with it.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
 use crate::codec::LIVES_FORMAT;
 use crate::model::id::mix;
-use crate::model::transfer::Transfer;
+use crate::model::transfer::{Transfer, TransferPhase};
 use crate::model::{
-    Availability, Cause, Desired, Handover, NodeId, Task, TaskId, TaskLease, TaskState, UpdateOrder, volume,
+    Availability, Cause, Desired, Handover, Mode, NodeId, Task, TaskId, TaskLease, TaskState, UpdateOrder, volume,
 };
 use crate::state::apply::Apply;
 use crate::state::command::NewTask;
 use crate::state::keys::Key;
-use crate::state::{AddressClaims, State, allows_node, handovers, plan_steps};
+use crate::state::{AddressClaims, NodeUse, State, allows_node, handovers, plan_steps};
 
 impl State {
     /// Returns the transfer that keeps this successor from starting.
@@ -49,14 +52,60 @@ impl State {
         volumes.iter().all(|name| self.volumes.nodes_with(name).any(|own| own == node))
     }
 
-    /// Returns the node on which a transfer has stopped the task's slot, if nothing has run in it since. A pause or a full disk
-    /// there would not have ended that task, so they do not keep this one away.
+    /// Returns the node on which a transfer has stopped the task's slot, if nothing has run in it since. A pause, a full disk
+    /// or a constraint would not have ended that task, so they do not keep this one away.
     pub fn resumes_on(&self, task: &Task) -> Option<NodeId> {
         if self.format() < LIVES_FORMAT {
             return None;
         }
         let last = self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.started_at_ms.is_some())?;
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
+    }
+
+    /// Returns the tasks that transfers have stopped, and whose slots may need their room on the source again.
+    pub(crate) fn returning_tasks(&self) -> Vec<&Task> {
+        let failed = self.transfers.ended.values().filter(|row| row.phase == TransferPhase::Failed);
+        let rows = self.active_transfers().chain(failed).filter(|row| !self.is_in_place(row));
+        let sources: BTreeSet<NodeId> =
+            rows.flat_map(|row| &row.volumes).flat_map(|name| self.volumes.nodes_with(name)).collect();
+        sources.into_iter().flat_map(|node| self.tasks_of_node(node)).filter(|task| self.may_return(task)).collect()
+    }
+
+    fn may_return(&self, task: &Task) -> bool {
+        let was_stopped = task.stop_cause == Some(Cause::Transfer) && task.state.is_terminal();
+        if self.format() < LIVES_FORMAT || !was_stopped || task.started_at_ms.is_none() {
+            return false;
+        }
+        let is_replaced = self
+            .service(task.service)
+            .is_some_and(|service| !service.removed && service.spec.job.is_none() && service.spec.mode != Mode::Global);
+        let is_held = self.transfer_holding(task).is_some();
+        let is_provisional = |next: &Task| {
+            let is_elsewhere = next.cause == Cause::Transfer && next.node != task.node && next.started_at_ms.is_none();
+            next.node.is_none() || (is_elsewhere && (is_held || !next.is_wanted()))
+        };
+        let has_data = self.spec_of(task).zip(task.node).is_some_and(|(spec, node)| {
+            self.volumes.homes(self, task, spec).iter().all(|home| home.nodes.contains(&node))
+        });
+        let mut later = self.tasks_of_slot(task.service, task.slot).filter(|next| next.attempt > task.attempt);
+        is_replaced && has_data && later.all(is_provisional)
+    }
+}
+
+impl NodeUse {
+    /// Adds the room on `node` that `task` must leave to the [returning tasks](State::returning_tasks) of other slots.
+    pub(crate) fn with_returning(&self, returning: &[&Task], node: NodeId, task: &Task) -> Cow<'_, Self> {
+        let mut used = Cow::Borrowed(self);
+        for other in returning {
+            if other.node == Some(node) && (other.service, other.slot) != (task.service, task.slot) {
+                used.to_mut().add(other);
+                // It counts for the limit per node, but has no namespace that a follower could join.
+                if other.service != task.service {
+                    used.to_mut().discount(other.service);
+                }
+            }
+        }
+        used
     }
 }
 
@@ -148,11 +197,12 @@ fn obstacle(apply: &Apply<'_>, row: &Transfer, incumbent: &Task, successor: &Tas
     let spec = state.spec_of(successor)?;
     let stays = incumbent.node == Some(node.id);
     let used = state.node_use_for(successor, node.id);
+    let used = used.with_returning(&state.returning_tasks(), node.id, successor);
     let homes = state.volumes().homes(state, successor, spec);
     let lacks_volume = homes.iter().any(|home| !home.nodes.contains(&node.id) && !row.volumes.contains(&home.volume));
     let is_healthy =
         if stays { node.inventory.can_resume(spec) } else { node.inventory.can_start(spec, state.format()) };
-    let has_room = plan_steps::has_room(apply, node.id, successor)
+    let has_room = plan_steps::has_room_beside(state, node, &used, successor)
         && used.free_units(node, spec).is_some()
         && used.tasks < node.inventory.task_limit()
         && state.is_below_limit_per_node(successor, node.id, spec.placement.max_per_node);

@@ -4,7 +4,7 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
 use goat_core::model::transfer::{TransferChange, TransferPhase};
-use goat_core::model::{Availability, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
+use goat_core::model::{Availability, Constraint, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::{plan_move, restore_target};
 use goat_core::volumes::transfers::{MoveRequest, ONE_OFF_WAIT_MS, plan_timed};
@@ -56,6 +56,58 @@ fn a_task_returns_to_a_paused_or_full_source_if_its_move_fails() {
         advance_to(&mut leader, TransferPhase::Copying);
         assert_eq!(leader.state.volumes().get("data", TARGET), None, "the successor has not created the volume");
         report(&mut leader, Err("no space".into()));
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+    }
+}
+
+const FAILURES: [fn(&mut Leader); 2] = [
+    |leader| {
+        lose(leader, TARGET);
+    },
+    |leader| {
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+    },
+];
+
+/// Returns a move that copies while a rival waits for the port of its task.
+fn copying_with_rival() -> Leader {
+    let mut leader = running(ServiceSpec { ports: vec![tcp(5432)], ..mounting("data", 1) });
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.service(2, ServiceSpec { ports: vec![tcp(5432)], ..plain_spec("rival", 1) });
+    leader.run_workers();
+    leader
+}
+
+#[test]
+fn a_failed_move_has_kept_the_port_on_its_source() {
+    for fail in FAILURES {
+        let mut leader = copying_with_rival();
+        fail(&mut leader);
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), ["1 running w1"]);
+    }
+}
+
+#[test]
+fn a_completed_move_frees_the_port_on_its_source() {
+    let mut leader = copying_with_rival();
+    let rival = leader.state.service_by_name("rival").expect("it exists").id;
+    assert_eq!(leader.picture(rival), ["1 pending -"]);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(rival), ["1 running w1"]);
+}
+
+#[test]
+fn a_task_returns_to_a_source_that_its_constraint_excludes() {
+    for fail in FAILURES {
+        let mut leader = running(mounting("data", 1));
+        leader.update(DB, |spec| spec.placement.constraints = vec![Constraint::equality("node.name", true, "w2")]);
+        start_move(&mut leader);
+        advance_to(&mut leader, TransferPhase::Copying);
+        fail(&mut leader);
         leader.run_workers();
         assert_eq!(leader.picture(DB), ["1 running w1"]);
     }
