@@ -6,6 +6,7 @@ use super::drain;
 use super::plan_builder::PlanBuilder;
 use super::restart::{RestartDecision, decide_restart, is_finished};
 use super::selection::SlotDemand;
+use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
 use crate::model::{Cause, Desired, Handover, RestartCondition, RestartPolicy, Task, TaskState, UpdateOrder, Version};
 use crate::state::command::NewTask;
 use crate::state::{Service, State, has_wanted_spec};
@@ -23,9 +24,11 @@ pub(super) enum Readiness {
 }
 
 pub(super) fn readiness(state: &State, service: &Service, successor: &Task, now_ms: u64) -> Readiness {
+    let is_loading = || state.predecessor_of(successor).is_some_and(|incumbent| load_in(state, incumbent).is_some());
     match successor.state {
         _ if !state.can_take_over(successor) => Readiness::NotReady,
         TaskState::Complete if !is_finished(service, successor) => Readiness::NotReady,
+        TaskState::Starting | TaskState::Running if is_loading() => Readiness::NotReady,
         TaskState::Running if !successor.is_held() => {
             let since_ms = successor.running_since_ms.unwrap_or(now_ms);
             let monitored_ms = since_ms.saturating_add(state.replacement_policy(service).monitor_ms);
@@ -33,6 +36,30 @@ pub(super) fn readiness(state: &State, service: &Service, successor: &Task, now_
         }
         _ => Readiness::Ready,
     }
+}
+
+/// Whether a transfer is a load whose command is meant for a task of this service.
+fn is_load_of(state: &State, row: &Transfer, service: &Service) -> bool {
+    let TransferWork::Load { service: name, .. } = &row.work else { return false };
+    (name.is_empty() || *name == service.spec.name)
+        && state.services_mounting(&row.volumes[0]).any(|other| other.id == service.id)
+}
+
+/// Returns the load that may be running in a task. A stop would leave a part of the dump in the volume.
+fn load_in<'a>(state: &'a State, task: &Task) -> Option<&'a Transfer> {
+    let service = state.service(task.service).filter(|_| task.state == TaskState::Running)?;
+    state.active_transfers().find(|row| {
+        row.phase == TransferPhase::Copying
+            && is_load_of(state, row, service)
+            && state.tasks_mounting(&row.volumes).any(|other| other.id == task.id)
+    })
+}
+
+/// Returns from when a progress deadline counts (Unix ms): `since_ms`, or the end of a later load. `u64::MAX` during a load.
+pub(super) fn after_loads_ms(state: &State, service: &Service, since_ms: u64) -> u64 {
+    let end_ms = |row: &Transfer| if row.phase == TransferPhase::Copying { u64::MAX } else { row.phase_since_ms };
+    let later = state.transfers().filter(|row| end_ms(row) > since_ms && is_load_of(state, row, service));
+    later.map(end_ms).max().unwrap_or(since_ms)
 }
 
 /// Returns the successor of a handover in progress: one that is live, or that has ended and was not cancelled.
@@ -60,7 +87,7 @@ pub(super) fn expires_at_ms(state: &State, service: &Service, successor: &Task) 
     let newest_first = state.tasks_of_slot(successor.service, successor.slot).rev();
     let attempts = newest_first.take_while(|task| task.handover.is_some()).take(successor.failures as usize + 1);
     let began_ms = attempts.last().unwrap_or(successor).created_at_ms;
-    began_ms.saturating_add(service.spec.update.max_stall_ms(&service.spec))
+    after_loads_ms(state, service, began_ms).saturating_add(service.spec.update.max_stall_ms(&service.spec))
 }
 
 /// Plans the successor of a slot's incumbent, if it has one.
@@ -208,6 +235,9 @@ pub(super) fn blocker(state: &State, task: &Task) -> Option<String> {
     }
     let successor =
         current_successor(state, task).filter(|next| task.is_wanted() && next.desired == Desired::Running)?;
+    if let Some(load) = load_in(state, task) {
+        return Some(load.title());
+    }
     let newest_first = state.tasks_of_slot(task.service, task.slot).rev();
     let mut attempts = newest_first.take_while(|attempt| attempt.handover.is_some()).take(2);
     let problem = attempts.find_map(|attempt| attempt.error.as_deref()).filter(|_| successor.failures > 0);

@@ -73,7 +73,8 @@ pub(super) fn plan_deadline(builder: &mut PlanBuilder<'_>, service: &Service, re
     let max_stall_ms = policy.max_stall_ms(&service.spec);
     let progress_ms = last_progress_ms(state, service, policy, builder.now_ms).max(revision.started_at_ms);
     let earliest_ms = builder.planner_since_ms.saturating_add(max_stall_ms.min(NEW_PLANNER_GRACE_MS));
-    let deadline_ms = progress_ms.saturating_add(max_stall_ms).max(earliest_ms);
+    let deadline_ms =
+        handover::after_loads_ms(state, service, progress_ms).saturating_add(max_stall_ms).max(earliest_ms);
     if deadline_ms <= builder.now_ms {
         let error = format!(
             "no progress within the deadline of {} s: {}",

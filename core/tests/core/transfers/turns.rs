@@ -1,13 +1,14 @@
-//! Transfers of two volumes of one service.
+//! Transfers that need the same tasks as an update, or the same tasks or store as another transfer.
 
 use goat_core::model::TransferId;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
-use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, plan_report};
 
 use super::backups::store;
-use super::{SOURCE, TRANSFER, advance_to, report, running, with_logs};
+use super::{DB, SOURCE, TRANSFER, advance_to, report, running, with_logs};
 use crate::support::Leader;
 
 const SECOND: TransferId = TransferId::from_bits(2);
@@ -62,4 +63,26 @@ fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
     let mut leader = with_backups(BackupMethod::Stop, dump());
     report(&mut leader, Ok(()));
     assert_eq!(next_step_of_second(&leader), None);
+}
+
+#[test]
+fn an_update_waits_for_a_load_beyond_its_deadline() {
+    for result in [Ok(()), Err("exit code 1".to_owned())] {
+        let mut leader = running(with_logs());
+        leader.done(crate::files::create("password", 9));
+        let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+        let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
+        leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+        advance_to(&mut leader, TransferPhase::Copying);
+        let loading = leader.newest(DB, 1).id;
+        leader.update(DB, |spec| spec.image = "app:2".into());
+        leader.run_workers();
+        leader.run_workers_after(7_200_000);
+        let task = leader.state.task(loading).expect("it runs");
+        assert_eq!(replacement_blocker(&leader.state, task).as_deref(), Some("the load of data"));
+        report(&mut leader, result);
+        leader.run_workers();
+        let next = leader.state.incumbent(DB, 1).expect("the slot has a task");
+        assert!(next.is_ready() && leader.state.spec_of(next).is_some_and(|spec| spec.image == "app:2"));
+    }
 }
