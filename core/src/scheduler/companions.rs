@@ -2,11 +2,12 @@
 //! those that join its own.
 
 use super::Candidate;
-use crate::model::{Cause, Mode, NodeId, Resources, ServiceSpec, Task, TaskState};
+use crate::model::{Cause, Mode, NodeId, Resources, ServiceSpec, Task, TaskState, volume};
 use crate::state::{Service, State, VolumeHome, allows_node};
 
 /// Returns the first service of [`after`](crate::model::Placement::after) that holds up a task. Only the first task of a
-/// revision waits: a restart, a move or a rollback must not depend on another service.
+/// revision waits: a restart, a move or a rollback must not depend on another service. A task that an update has not
+/// reached waits only if its data is gone.
 pub(super) fn awaited<'a>(state: &State, task: &Task, spec: &'a ServiceSpec) -> Option<&'a str> {
     let is_open = |name: &&String| {
         state.service_by_name(name).is_some_and(|service| !service.removed && !has_completed(state, service))
@@ -15,7 +16,21 @@ pub(super) fn awaited<'a>(state: &State, task: &Task, spec: &'a ServiceSpec) -> 
     let is_current = state.service(task.service)?.spec_version == task.spec_version;
     let is_rollback = state.revisions(task.service).last().is_some_and(|revision| revision.restores.is_some());
     let was_placed = |other: &Task| other.spec_version == task.spec_version && other.node.is_some();
-    (is_current && !is_rollback && !state.tasks_of_service(task.service).any(was_placed)).then_some(open.as_str())
+    let is_first = if is_current {
+        !state.tasks_of_service(task.service).any(was_placed)
+    } else {
+        has_new_volume(state, task, spec)
+    };
+    (is_first && !is_rollback).then_some(open.as_str())
+}
+
+/// Whether a task would get a volume that did not exist before the last revision, so that no earlier step has prepared it.
+fn has_new_volume(state: &State, task: &Task, spec: &ServiceSpec) -> bool {
+    let Some(revision) = state.revisions(task.service).last() else { return false };
+    volume::binding_mounts(spec).any(|mount| {
+        let mut copies = state.volumes().copies(volume::name_of(mount, spec, task, None));
+        copies.all(|copy| copy.created_at_ms > revision.started_at_ms)
+    })
 }
 
 fn has_completed(state: &State, service: &Service) -> bool {
