@@ -1,6 +1,7 @@
 //! Tasks whose start or node depends on another service.
 
 use goat_core::model::{NodeState, RestartCondition, ServiceSpec, TaskState};
+use goat_core::state::command::Action;
 
 use crate::images::with_current_nodes;
 use crate::support::{data_mount, plain_spec, restarting};
@@ -52,4 +53,29 @@ fn volumes_that_a_third_service_will_mount_are_created_on_one_node() {
     let (db, files) = (leader.service(1, mounting("db", "files")), leader.service(2, mounting("files", "db")));
     leader.run_workers();
     assert_eq!((leader.nodes_of(db).len(), leader.nodes_of(db)), (1, leader.nodes_of(files)));
+}
+
+#[test]
+fn no_task_starts_on_an_empty_volume_before_its_repeated_step() {
+    let mut leader = with_current_nodes(2);
+    let mounting = |name: &str| ServiceSpec { mounts: vec![data_mount("data")], ..plain_spec(name, 1) };
+    let mut db = mounting("db");
+    db.placement.after = vec!["step".into()];
+    let step = leader.start(1, restarting(RestartCondition::No, mounting("step")));
+    leader.report(leader.newest(step, 1).id, TaskState::Complete);
+    let db = leader.start(2, db);
+    leader.run_workers_after(60_000);
+    let node = leader.newest(db, 1).node.expect("it is placed");
+    leader.lose(node);
+    leader.run_workers_after(600_000);
+    for service in [step, db] {
+        leader.update(service, |spec| spec.args = vec!["again".into()]);
+    }
+    leader.run_workers_after(1_000);
+    leader.done(Action::RemoveVolume { name: "data".into(), node });
+    leader.run_workers();
+    assert_eq!((leader.state.running(step), leader.state.running(db)), (1, 0));
+    leader.report(leader.newest(step, 1).id, TaskState::Complete);
+    leader.run_workers();
+    assert_eq!(leader.state.running(db), 1);
 }
