@@ -148,8 +148,10 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
         ));
     }
     let removed = removed_spares(volumes, name);
-    let spares: Vec<&Volume> =
-        volumes.iter().filter(|it| it.name == *name && it.is_spare && !removed.contains(it)).collect();
+    let spares: Vec<&Volume> = volumes
+        .iter()
+        .filter(|it| it.name == *name && it.is_spare && !it.is_made_for_reader && !removed.contains(it))
+        .collect();
     if let Some(on) = spares.iter().find(|it| it.node_state == "down").map(|it| &it.node) {
         return Err(Failure::failed(format!("{on} has an earlier copy of {name}, so no task would start empty"))
             .with_hint(format!(
