@@ -25,6 +25,11 @@ impl Planner {
                 self.pending.on_capacity_changed();
             }
         }
+        // A step that is new or changed holds up the tasks that name it.
+        let has_steps = |(id, version)| state.spec(id, version).is_some_and(|spec| !spec.placement.after.is_empty());
+        if !changes.services.is_empty() && self.pending.specs().any(has_steps) {
+            self.pending.on_capacity_changed();
+        }
         for change in &changes.tasks {
             self.observe_task(state, change);
         }

@@ -96,6 +96,11 @@ impl Pending {
         }
     }
 
+    /// Returns the specs of the queued tasks.
+    pub(super) fn specs(&self) -> impl Iterator<Item = (ServiceId, Version)> {
+        self.groups.keys().map(|(service, version, _)| (*service, *version))
+    }
+
     pub(super) const fn on_capacity_changed(&mut self) {
         self.has_capacity_changed = true;
     }
