@@ -47,9 +47,10 @@ pub(super) fn check(world: &mut World, action: &Action, changes: &ChangeSet) -> 
     let wrong_rollback = changes.services.iter().find_map(|service| history.check_revisions(state, *service, is_plan));
     let steps = steps.filter(|_| state.format() >= SAFETY_FORMAT)?;
     let is_stopped = |id: TaskId| {
-        steps
-            .iter()
-            .any(|step| matches!(step, Step::SetDesired { task, .. } | Step::StopIncumbent { task, .. } if *task == id))
+        steps.iter().any(|step| match step {
+            Step::SetDesired { task, cause: Cause::Update, .. } | Step::StopIncumbent { task, .. } => *task == id,
+            _ => false,
+        })
     };
     wrong_rollback.or_else(|| {
         let mut tasks = changes.tasks.iter().filter_map(|change| Some((change, state.task(change.task)?)));
