@@ -8,6 +8,8 @@
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
 //! | such data | a tmpfs below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
+//! | a volume in memory | its name as a volume that should keep data | needs `--force` |
+//! | any other volume with a driver or options | its name without them; with others, if it keeps no data | a warning |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
 //! | a volume that no task has created, or one that may start empty | anything | nothing |
 
@@ -76,7 +78,6 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         let new = mount_at(after, &old.target);
         let data = Path::new(&source).join(&old.subpath);
         if new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data) {
-            changes.extend(other_options(old, before, after));
             changes.extend(hidden_parts(old, before, after, known));
             continue;
         }
@@ -101,22 +102,44 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
             needs_consent: (is_recorded || is_on_server) && !after.placement.allow_empty_volumes,
         });
     }
+    changes.extend(before.mounts.iter().filter_map(|old| other_options(old, before, after)));
     changes
 }
 
-/// Returns the change of a mount that keeps the name of its volume, and names another device or server.
+/// Returns the change of a mount that keeps the name of its volume, at any target, and changes or drops its driver or options.
 fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<MountChange> {
     let device = |mount: &Mount| {
         let VolumeOptions { driver, options, .. } = mount.volume.clone().unwrap_or_default();
         (if driver == "local" { String::new() } else { driver }, options)
     };
-    // A mount without any uses the volume as it is.
-    let new = device(mount_at(after, &old.target)?);
-    (new != Default::default() && new != device(old)).then(|| MountChange {
+    let source = source_of(old, before);
+    if source.is_empty() || volume::is_of_one_task(old) {
+        return None;
+    }
+    let is_of_volume = |mount: &&Mount| source_of(mount, after) == source;
+    let mut candidates = mount_at(after, &old.target).into_iter().chain(&after.mounts);
+    let new = candidates.find(is_of_volume)?;
+    let (had, wanted) = (device(old), device(new));
+    let is_plain = wanted.0.is_empty() && wanted.1.is_empty();
+    // One mount with the options is enough for the others of its volume.
+    let is_still_declared = after.mounts.iter().filter(is_of_volume).any(|mount| device(mount) == had);
+    if had == wanted || (is_plain && is_still_declared) {
+        return None;
+    }
+    let stays_in_memory = had.1.get("type").is_some_and(|kind| kind == "tmpfs") && is_lasting(new, after);
+    let text = if stays_in_memory {
+        "a volume that should keep data, but stays a tmpfs on each node that has it"
+    } else if is_plain {
+        "no driver options, but each node that has the volume keeps the earlier ones; to drop them, give it a new name"
+    } else {
+        "other driver options, which Docker ignores on each node that has the volume; they need a volume with a new name"
+    };
+    Some(MountChange {
         service: after.name.clone(),
-        old: Mount { source: source_of(old, before), ..old.clone() },
-        new: "other driver options, which Docker ignores on each node that has the volume; they need a volume with a new name".into(),
-        needs_consent: true,
+        old: Mount { source, ..old.clone() },
+        new: text.into(),
+        // A plain mount may be meant to use the volume as it is, as an external one does.
+        needs_consent: stays_in_memory || (!is_plain && is_lasting(old, before)),
     })
 }
 
@@ -323,5 +346,23 @@ mod tests {
         assert_eq!(changes("data:/d up:/d/up", "data:/d up:/d/up /etc/a:/d/a:ro"), "");
         assert_eq!(changes("{{.Task.Name}}:/d", "db.{{~.Task.Slot~}}:/d"), "");
         assert_eq!(changes("unused:/d data:/e:ro /run/a.sock:/a c-{{.Node.ID}}:/c", ""), "");
+    }
+
+    #[test]
+    fn dropped_options_are_reported_and_need_consent_if_data_would_stay_in_memory() {
+        let typed = |kind: &str| {
+            let mut typed = spec("data:/d");
+            typed.mounts[0].volume.get_or_insert_default().options.insert("type".into(), kind.into());
+            typed
+        };
+        let consents = |kind: &str, after: ServiceSpec| {
+            Vec::from_iter(compare(&typed(kind), &after, &KnownData::default()).iter().map(|it| it.needs_consent))
+        };
+        assert_eq!(consents("tmpfs", spec("data:/d")), [true]);
+        assert_eq!(consents("tmpfs", spec("data:/e")), [true]);
+        assert_eq!(consents("tmpfs", typed("nfs")), [true]);
+        assert_eq!(consents("nfs", spec("data:/d")), [false]);
+        assert!(consents("tmpfs", typed("tmpfs")).is_empty());
+        assert!(consents("tmpfs", spec("new:/d")).is_empty());
     }
 }

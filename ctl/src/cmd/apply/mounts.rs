@@ -119,7 +119,10 @@ impl Comparison<'_> {
         let mode = if *read_only { ":ro" } else { "" };
         let has_options = volume.as_ref().is_some_and(|volume| !volume.driver.is_empty() || !volume.options.is_empty());
         let options = if has_options { ", with its earlier driver and options" } else { "" };
-        let remedy = if !subpath.is_empty() {
+        let is_memory = volume.as_ref().and_then(|it| it.options.get("type")).is_some_and(|kind| kind == "tmpfs");
+        let remedy = if is_memory {
+            "give the volume a new `name`".to_owned()
+        } else if !subpath.is_empty() {
             format!("to keep the data, mount the subpath \"{subpath}\" of the volume {source} at {target}")
         } else if source.starts_with('/') {
             format!("to keep the data, mount \"{source}:{target}{mode}\"")
