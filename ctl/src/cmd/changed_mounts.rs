@@ -6,7 +6,7 @@
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
-//! | such data | a tmpfs below it | a warning |
+//! | such data | any other mount or a sent directory below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a volume in memory | its name as a volume that should keep data | needs `--force` |
 //! | any other volume with a driver or options | its name without them; with others, if it keeps no data | a warning |
@@ -148,30 +148,35 @@ fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &
     if old.read_only || !known.has(old, before) {
         return Vec::new();
     }
-    let is_nearer = |other: &Mount, inner: &Mount| {
-        Path::new(&inner.target).starts_with(&other.target) && !Path::new(&old.target).starts_with(&other.target)
-    };
-    let hidden = |inner: &Mount| {
-        let rest = Path::new(&inner.target).strip_prefix(&old.target).ok()?;
-        if rest.as_os_str().is_empty() || before.mounts.iter().any(|other| is_nearer(other, inner)) {
+    let source = source_of(old, before);
+    // A volume that the cluster knows may have been filled for this. Of a path or a server, it knows nothing.
+    let is_elsewhere = |inner: &Mount| !inner.read_only && !is_local_volume(inner, after) && is_lasting(inner, after);
+    let hidden = |target: &str| {
+        let rest = Path::new(target).strip_prefix(&old.target).ok()?;
+        let is_nearer =
+            |other: &str| Path::new(target).starts_with(other) && !Path::new(&old.target).starts_with(other);
+        if rest.as_os_str().is_empty() || before.mounts.iter().any(|other| is_nearer(&other.target)) {
             return None;
         }
         let subpath = Path::new(&old.subpath).join(rest).display().to_string();
+        let inner = mount_at(after, target);
+        let data = Path::new(&source).join(&subpath);
+        let is_same_data = inner.is_some_and(|it| Path::new(&source_of(it, after)).join(&it.subpath) == data);
+        let may_be_empty = inner.is_some_and(|it| it.tmpfs.is_none() && (known.lacks(it, after) || is_elsewhere(it)));
+        let was_hidden = before.files.iter().any(|file| is_nearer(&file.target));
+        if !may_be_empty && (is_same_data || was_hidden) {
+            return None;
+        }
         Some(MountChange {
             service: after.name.clone(),
-            old: Mount { source: source_of(old, before), target: inner.target.clone(), subpath, ..old.clone() },
-            new: describe_target(after, &inner.target, known),
-            needs_consent: !after.placement.allow_empty_volumes && inner.tmpfs.is_none(),
+            old: Mount { source: source.clone(), target: target.into(), subpath, ..old.clone() },
+            new: describe_target(after, target, known),
+            needs_consent: may_be_empty && !after.placement.allow_empty_volumes,
         })
     };
-    // A volume that the cluster knows may have been filled for this. Of a path or a server, it knows nothing.
-    let is_elsewhere = |inner: &Mount| !inner.read_only && !is_local_volume(inner, after) && is_lasting(inner, after);
-    after
-        .mounts
-        .iter()
-        .filter(|inner| known.lacks(inner, after) || is_elsewhere(inner) || inner.tmpfs.is_some())
-        .filter_map(hidden)
-        .collect()
+    let sent = after.files.iter().filter(|file| file.is_archive && mount_at(after, &file.target).is_none());
+    let targets = after.mounts.iter().map(|mount| mount.target.as_str());
+    targets.chain(sent.map(|file| file.target.as_str())).filter_map(hidden).collect()
 }
 
 /// Fails with the risks unless the user has accepted them, in which case they become warnings.
@@ -343,7 +348,7 @@ mod tests {
     fn a_change_that_leaves_no_data_behind_is_not_reported() {
         assert_eq!(changes("data:/d", "data:/d/:ro new:/e"), "");
         assert_eq!(changes("/srv/db:/d", "/srv/db/:/d"), "");
-        assert_eq!(changes("data:/d up:/d/up", "data:/d up:/d/up /etc/a:/d/a:ro"), "");
+        assert_eq!(changes("data:/d up:/d/up", "data:/d up:/d/up data+a:/d/a:ro"), "");
         assert_eq!(changes("{{.Task.Name}}:/d", "db.{{~.Task.Slot~}}:/d"), "");
         assert_eq!(changes("unused:/d data:/e:ro /run/a.sock:/a c-{{.Node.ID}}:/c", ""), "");
     }
@@ -364,5 +369,12 @@ mod tests {
         assert_eq!(consents("nfs", spec("data:/d")), [false]);
         assert!(consents("tmpfs", typed("tmpfs")).is_empty());
         assert!(consents("tmpfs", spec("new:/d")).is_empty());
+    }
+
+    #[test]
+    fn a_mount_that_may_be_meant_to_hide_a_directory_causes_a_warning() {
+        assert_eq!(changes("data:/d", "data:/d data+new:/d/up"), "new in the volume data");
+        assert_eq!(changes("data:/d", "data:/d other:/d/up"), "the volume other");
+        assert_eq!(changes("data:/d", "data:/d /etc/a:/d/a:ro"), "the path /etc/a");
     }
 }
