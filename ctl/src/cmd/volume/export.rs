@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
@@ -140,16 +140,32 @@ async fn download(
     })
 }
 
-/// Refuses a name that was cut to fit into its header. The crate cannot read a longer one with a line break.
+/// Refuses a name or a link's target that was cut to fit into its header. The crate cannot read a longer one with a line break.
 fn check_name(entry: &mut tar::Entry<'_, File>) -> io::Result<()> {
-    let fills_header = entry.path_bytes().len() == entry.header().as_old().name.len();
+    let header = entry.header().as_old();
+    let fills_header = entry.path_bytes().len() == header.name.len()
+        || entry.link_name_bytes().is_some_and(|target| target.len() == header.linkname.len());
     if fills_header && entry.pax_extensions()?.into_iter().flatten().any(|record| record.is_err()) {
         return Err(io::Error::other(format!(
-            "the whole name of {:?} cannot be read; export to a file that ends with .tar",
+            "the whole name or target of {:?} cannot be read; export to a file that ends with .tar",
             entry.path()?
         )));
     }
     Ok(())
+}
+
+/// Returns the path of one end of a hard link, and creates its parents, none of which may be a link. The crate would follow
+/// the last part too, and fail on a symbolic link that leads nowhere or outside.
+fn prepare_path(dir: &Path, name: &Path) -> io::Result<PathBuf> {
+    let mut path = dir.to_path_buf();
+    for part in name.components().filter(|part| *part != Component::CurDir) {
+        if !matches!(part, Component::Normal(_)) || path.is_symlink() {
+            return Err(io::Error::other(format!("the hard link {name:?} leads out of the directory")));
+        }
+        std::fs::create_dir_all(&path)?;
+        path.push(part);
+    }
+    Ok(path)
 }
 
 /// Keeps modes, and owners if this user may set them. No file keeps its set-user-ID bit, since a task has chosen it.
@@ -166,7 +182,10 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
         let kind = entry.header().entry_type();
         if kind.is_dir() {
             directories.push(entry);
-        } else if kind.is_file() || kind.is_symlink() || kind.is_hard_link() {
+        } else if kind.is_hard_link() {
+            let original = entry.link_name()?.unwrap_or_default();
+            std::fs::hard_link(prepare_path(dir, &original)?, prepare_path(dir, &entry.path()?)?)?;
+        } else if kind.is_file() || kind.is_symlink() {
             entry.unpack_in(dir)?;
         } else {
             print_stderr(&format!(
@@ -208,6 +227,39 @@ mod tests {
         for (is_marked, expected) in [(true, Err(Exit::Unreachable)), (false, Ok(()))] {
             let copy = Volume { node_state: "ready".into(), is_marked, ..Volume::default() };
             assert_eq!(check_is_original(&copy, &sizes::Sizes::default()).map_err(|failure| failure.exit), expected);
+        }
+    }
+
+    #[test]
+    fn links_are_unpacked_whole_and_inside_or_not_at_all() {
+        let second_name = |target: &str, original: &str| -> io::Result<PathBuf> {
+            let mut builder = tar::Builder::new(tempfile::tempfile()?);
+            builder.append_pax_extensions([("linkpath", target.as_bytes())])?;
+            for (kind, name, to) in [(tar::EntryType::Symlink, "s", target), (tar::EntryType::Link, "d/h", original)] {
+                let mut header = tar::Header::new_ustar();
+                header.set_entry_type(kind);
+                header.set_size(0);
+                header.set_uid(0);
+                header.set_gid(0);
+                builder.append_link(&mut header, name, to.get(..100).unwrap_or(to))?;
+            }
+            let mut archive = builder.into_inner()?;
+            archive.rewind()?;
+            let dir = tempfile::tempdir()?;
+            std::fs::write(dir.path().join("outside"), "")?;
+            unpack(archive, &dir.path().join("files"))?;
+            dir.path().join("files/d/h").read_link()
+        };
+        for target in ["nowhere", "../outside", "t".repeat(120).as_str()] {
+            assert_eq!(second_name(target, "./s").expect("it is unpacked"), Path::new(target));
+        }
+        let broken = "t".repeat(120) + "\nq";
+        for (target, original, reason) in [
+            (broken.as_str(), "s", "cannot be read"),
+            ("..", "s/outside", "leads out"),
+            ("x", "../outside", "leads out"),
+        ] {
+            assert!(second_name(target, original).is_err_and(|error| error.to_string().contains(reason)));
         }
     }
 }
