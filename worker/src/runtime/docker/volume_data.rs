@@ -82,8 +82,9 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
-        let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
-        volume_records::set_life(self, &dir, life).await
+        let volume = volume_records::inspect(self, name).await?;
+        let Some(dir) = volume.as_ref().and_then(volume_records::mount_point) else { return Ok(()) };
+        volume_records::set_life(self, dir, life).await
     }
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {

@@ -6,6 +6,7 @@
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -95,6 +96,17 @@ pub(super) fn plain_dir(volume: &Volume) -> Option<&Path> {
     (volume.driver == "local" && !volume.options.contains_key("device")).then(|| Path::new(&volume.mountpoint))
 }
 
+/// Returns the directory next to which the records are. They stay on Docker's disk, whatever is mounted there.
+pub(super) fn mount_point(volume: &Volume) -> Option<&Path> {
+    (volume.driver == "local").then(|| Path::new(&volume.mountpoint))
+}
+
+/// Whether these options bind a volume to an empty directory, such as that of a disk which is not mounted.
+fn binds_empty_dir(options: &HashMap<String, String>) -> bool {
+    let is_bind = options.get("o").is_some_and(|flags| flags.split(',').any(|flag| matches!(flag, "bind" | "rbind")));
+    is_bind && options.get("device").is_some_and(|device| has_data(Path::new(device)) == Some(false))
+}
+
 /// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
 /// agent may not read is taken to have data: its program has protected it.
 pub(super) fn has_data(path: &Path) -> Option<bool> {
@@ -106,7 +118,7 @@ pub(super) fn has_data(path: &Path) -> Option<bool> {
 }
 
 fn read<T: DeserializeOwned>(volume: &Volume, file: &str) -> Option<T> {
-    durable::read(&plain_dir(volume)?.with_file_name(file)).ok().flatten()
+    durable::read(&mount_point(volume)?.with_file_name(file)).ok().flatten()
 }
 
 async fn write(runtime: &DockerRuntime, path: PathBuf, record: impl Serialize + Send + 'static) -> Result<(), Error> {
@@ -115,7 +127,7 @@ async fn write(runtime: &DockerRuntime, path: PathBuf, record: impl Serialize + 
     written.map_err(|panic| Error::agent(panic.to_string()))?.map_err(|error| Error::agent(error.to_string()))
 }
 
-async fn inspect(runtime: &DockerRuntime, name: &str) -> Result<Option<Volume>, Error> {
+pub(super) async fn inspect(runtime: &DockerRuntime, name: &str) -> Result<Option<Volume>, Error> {
     call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(name)).await
 }
 
@@ -144,15 +156,22 @@ pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) 
 }
 
 /// Gives a life to each volume that a person has created, if it is empty or takes the place of a marked one. It would otherwise pass
-/// for the data that its name has had before.
+/// for the data that its name has had before. So would a volume that is bound to an empty directory, whoever has created it.
 pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for (name, life) in &request.volume_lives {
-        let Some(volume) = inspect(runtime, name).await?.filter(|it| !it.labels.contains_key(labels::NODE)) else {
+        let Some(volume) = inspect(runtime, name).await? else {
             continue;
         };
         let Ok(life) = life.parse() else { continue };
         let was_marked = request.required_data.iter().any(|data| data.source == *name && data.is_marked);
         let dir_if_new = move || {
+            if binds_empty_dir(&volume.options) {
+                return mount_point(&volume).map(Path::to_path_buf);
+            }
+            // GOAT has created it, with the life in a label.
+            if volume.labels.contains_key(labels::NODE) {
+                return None;
+            }
             let dir = plain_dir(&volume)?;
             let is_substitute = was_marked && unmarked_dir(&volume).is_some();
             let starts_empty = has_data(dir) == Some(false) && life_of(&volume).is_none();
@@ -188,4 +207,23 @@ pub(super) async fn record_use(runtime: &DockerRuntime, request: &StartRequest) 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_of_a_missing_disk_is_an_empty_start() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let is_empty = |flags: &str| {
+            binds_empty_dir(&HashMap::from([
+                ("o".to_owned(), flags.to_owned()),
+                ("device".to_owned(), dir.path().display().to_string()),
+            ]))
+        };
+        assert_eq!(["bind", "rw,rbind", "addr=server"].map(is_empty), [true, true, false]);
+        std::fs::write(dir.path().join("db"), "rows").expect("written");
+        assert!(!is_empty("bind"));
+    }
 }
