@@ -75,6 +75,7 @@ pub(super) async fn run(
         return staged.commit(job, order, name, HashMap::new()).await;
     }
     job.machine.fetch_images(order).await?;
+    staging::warn_of_subpaths(job, name, &staged.dir).await?;
     staging::pin_present(job, order, name).await
 }
 

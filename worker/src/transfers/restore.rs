@@ -80,7 +80,10 @@ pub(super) async fn run(
         TransferPhase::Copying if is_load => load::run(job, order, name, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
-        _ => staging::pin_present(job, order, name).await,
+        _ => {
+            staging::warn_of_subpaths(job, name, &staged.dir).await?;
+            staging::pin_present(job, order, name).await
+        }
     }
 }
 

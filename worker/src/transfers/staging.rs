@@ -8,7 +8,7 @@
 //! The commit exchanges two directories in one system call. The inode then shows whether that has happened, so no repetition can
 //! exchange them again, and none takes another directory for the exchanged one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -98,6 +98,21 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         job.machine.pin(name, job.id).await;
     }
     Ok(())
+}
+
+/// Warns if the new files lack a directory that tasks mount. The next task would create it.
+pub(super) async fn warn_of_subpaths(job: &Job<'_>, name: &str, dir: &Path) -> Result<(), Error> {
+    let missing = missing_dirs(dir, &job.machine.volumes().mounted_subpaths(name).await?);
+    if !missing.is_empty() {
+        job.warn(&format!("the new files of {name} lack the subpath {missing}, so a task that mounts it finds no data; move the files there, or change the mount"));
+    }
+    Ok(())
+}
+
+fn missing_dirs(root: &Path, subpaths: &[PathBuf]) -> String {
+    let missing = subpaths.iter().filter(|path| !root.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()));
+    let names: BTreeSet<String> = missing.map(|path| path.display().to_string()).collect();
+    Vec::from_iter(names).join(", ")
 }
 
 impl Staged {
@@ -237,4 +252,16 @@ pub(super) async fn remove(machine: &Machine, is_abandoned: impl Fn(TransferId) 
         info!(transfer_id = %transfer, "deleted the staging volume of a transfer");
     }
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_missing_subpath_is_named_once() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("a")).expect("created");
+        assert_eq!(missing_dirs(dir.path(), &["pg", "a", "a/b", "pg"].map(PathBuf::from)), "a/b, pg");
+    }
 }
