@@ -15,6 +15,7 @@ pub(super) mod settings;
 pub(super) mod stop;
 pub(super) mod subpaths;
 pub(super) mod volume_access;
+mod volume_owners;
 
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,

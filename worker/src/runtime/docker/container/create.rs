@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, followers, inspect, permit, ports, seeds, subpaths};
+use super::{agent_mounts, followers, inspect, permit, ports, seeds, subpaths, volume_owners};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -21,9 +21,12 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     if request.is_trial() {
         ports::check_are_free(runtime, request).await?;
     }
+    let owners = volume_owners::read(runtime, request).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
-        let error = match create_named(runtime, &name, request).await {
+        let created = create_named(runtime, &name, request).await;
+        volume_owners::put_back(&owners, &request.spec.container.user);
+        let error = match created {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
             Ok(handle) => {
                 return seeds::check(runtime, request).await.map(|()| CreateOutcome::Created { handle });
