@@ -136,6 +136,14 @@ def test_a_restore_replaces_nothing_without_force(cluster: Cluster, directory: P
     cluster.goatctl("volume", "rm", "copy")
 
 
+def test_a_pause_ends_although_health_checks_start_all_the_time(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("service", "update", "db", "--health-cmd", "true", "--health-interval", "100ms")
+    task = cluster.running("db")[0]["id"]
+    for _ in range(3):
+        cluster.goatctl("volume", "backup", "data", "--pause", *store_flags(directory / "store"), "--monitor", "0")
+    cluster.goatctl("exec", task, "--", "true")
+
+
 def test_a_bad_store_is_named_and_stops_nothing(cluster: Cluster, directory: Path) -> None:
     cluster.goatctl("volume", "backup", "data", "--pause", *store_flags(directory / "store"), "--monitor", "0")
     task = cluster.running("db")[0]["id"]

@@ -12,6 +12,7 @@ mod former_users;
 mod images;
 pub(crate) mod networks;
 mod options;
+mod pauses;
 mod pins;
 mod volume_data;
 mod volume_records;
@@ -83,7 +84,7 @@ pub struct DockerRuntime {
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
     stop_signalled: Mutex<BTreeSet<String>>,
     /// The tasks that a backup has paused.
-    paused: Mutex<BTreeSet<TaskId>>,
+    pauses: Mutex<pauses::Pauses>,
     /// Whether the daemon's release can deadlock, as of the last ping.
     can_deadlock: AtomicBool,
     /// The tasks' own containers. Their names are not reliable: somebody may have given one to another container.
@@ -117,7 +118,7 @@ impl DockerRuntime {
             oom_kills: oom_kills::OomKills::open(),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
-            paused: Mutex::default(),
+            pauses: Mutex::default(),
             can_deadlock: AtomicBool::new(false),
             container_ids: Mutex::default(),
             daemon_info: OnceCell::new(),

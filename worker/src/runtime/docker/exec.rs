@@ -7,6 +7,7 @@ mod attach;
 pub(super) mod data;
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::Docker;
@@ -142,13 +143,14 @@ fn address(inspected: ContainerInspectResponse) -> Option<IpAddr> {
 }
 
 /// Creates a command in the task's container, and returns its id.
-async fn create_command(runtime: &DockerRuntime, meta: &TaskMeta, config: ExecConfig) -> Result<String, Error> {
+async fn create_command(runtime: &DockerRuntime, meta: &TaskMeta, config: ExecConfig) -> Result<Arc<str>, Error> {
     let client = &runtime.client()?;
     let create = |name: String| {
         let config = config.clone();
         async move { with_timeout(timeouts::INSPECT, client.create_exec(&name, config)).await }
     };
-    Ok(inspect::request_container(runtime, meta, create).await.map_err(into_exec_error)?.id)
+    let created = inspect::request_container(runtime, meta, create).await.map_err(into_exec_error)?;
+    runtime.pauses.lock().admit(meta.task, &created.id)
 }
 
 /// Starts the command and reads its output to the end.

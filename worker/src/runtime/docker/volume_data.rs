@@ -7,10 +7,10 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, Volum
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{inspect, labels};
-use super::daemon::error::{DockerError, into_exec_error};
+use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
-use super::{DockerRuntime, pins, volume_records, volumes};
+use super::{DockerRuntime, pauses, pins, volume_records, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
 fn staging_name(transfer: TransferId) -> String {
@@ -139,28 +139,14 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error> {
-        let client = self.client()?;
-        let result = if is_paused {
-            self.paused.lock().insert(task);
-            with_timeout(timeouts::KILL, client.pause_container(container_id)).await
+        if is_paused {
+            pauses::begin(self, task, container_id).await
         } else {
-            with_timeout(timeouts::KILL, client.unpause_container(container_id)).await
-        };
-        let is_as_wanted = |error: &DockerError| {
-            let is_not_paused =
-                matches!(error, DockerError::Response { message, .. } if message.contains("is not paused"));
-            error.is_not_found() || error.status() == Some(409) || is_not_paused
-        };
-        if let Some(error) = result.err().filter(|error| !is_as_wanted(error)) {
-            return Err(error.into_unreachable());
+            pauses::end(self, task, container_id).await
         }
-        if !is_paused {
-            self.paused.lock().remove(&task);
-        }
-        Ok(())
     }
 
     fn has_paused(&self, task: TaskId) -> bool {
-        self.paused.lock().contains(&task)
+        self.pauses.lock().contains(task)
     }
 }

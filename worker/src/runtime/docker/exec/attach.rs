@@ -1,6 +1,7 @@
 //! Commands of users in containers, with their input, output and terminal.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use bollard::Docker;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
@@ -46,7 +47,7 @@ pub(super) async fn attach(
 
 struct Command {
     client: Docker,
-    id: String,
+    id: Arc<str>,
 }
 
 /// Repeats a request for a command that may not have started yet.
