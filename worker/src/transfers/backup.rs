@@ -191,6 +191,12 @@ async fn check_store(job: &Job<'_>, restic: &Restic<'_>, uses_cache: bool) -> Re
                  and repeat the backup; `restic check` names the damaged ones"
             )));
         }
+        Err(error) if error.text.contains("config or key") => {
+            return Err(Error::permanent(format!(
+                "the store cannot be opened reliably, as after two backups have created it at once; use a new one; {}",
+                error.text
+            )));
+        }
         // A backup in a store that is too large for the check is better than none.
         Err(error) => job.warn(&format!("the store could not be checked for lost files: {}", error.text)),
     }

@@ -17,13 +17,13 @@ fn dump() -> BackupMethod {
     BackupMethod::Dump { command: vec!["dump".into()], service: String::new() }
 }
 
-/// Returns a cluster in which the first backup is copying, and the second one, to another store, is prepared.
-fn with_backups(first: BackupMethod, second: BackupMethod) -> Leader {
+/// Returns a cluster in which the first backup is copying to /srv/a, and the second one is prepared.
+fn with_backups(first: BackupMethod, second: BackupMethod, second_store: &str) -> Leader {
     let mut leader = running(with_logs());
     leader.done(crate::files::create("password", 9));
-    for (id, volume, method) in [(TRANSFER, "data", first), (SECOND, "logs", second)] {
+    for (id, volume, method, place) in [(TRANSFER, "data", first, "/srv/a"), (SECOND, "logs", second, second_store)] {
         let settings = BackupSettings {
-            store: BackupStore { repository: format!("/srv/{volume}"), ..store() },
+            store: BackupStore { repository: place.into(), ..store() },
             method,
             schedule: None,
             retention: Retention::default(),
@@ -48,7 +48,7 @@ fn a_transfer_waits_for_another_one_that_has_its_tasks() {
     let methods = [BackupMethod::Stop, BackupMethod::Pause, dump()];
     for first in &methods {
         for second in &methods {
-            let mut leader = with_backups(first.clone(), second.clone());
+            let mut leader = with_backups(first.clone(), second.clone(), "/srv/b");
             let are_dumps = *first == dump() && *second == dump();
             assert_eq!(next_step_of_second(&leader).is_some(), are_dumps, "{second:?} during {first:?}");
             report(&mut leader, Ok(()));
@@ -60,7 +60,7 @@ fn a_transfer_waits_for_another_one_that_has_its_tasks() {
 
 #[test]
 fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
-    let mut leader = with_backups(BackupMethod::Stop, dump());
+    let mut leader = with_backups(BackupMethod::Stop, dump(), "/srv/b");
     report(&mut leader, Ok(()));
     assert_eq!(next_step_of_second(&leader), None);
 }
@@ -84,5 +84,12 @@ fn an_update_waits_for_a_load_beyond_its_deadline() {
         leader.run_workers();
         let next = leader.state.incumbent(DB, 1).expect("the slot has a task");
         assert!(next.is_ready() && leader.state.spec_of(next).is_some_and(|spec| spec.image == "app:2"));
+    }
+}
+
+#[test]
+fn backups_to_two_spellings_of_one_store_take_turns() {
+    for spelling in ["/srv/a/", "/srv//a", "/srv/./a"] {
+        assert_eq!(next_step_of_second(&with_backups(dump(), dump(), spelling)), None, "{spelling}");
     }
 }
