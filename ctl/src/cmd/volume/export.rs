@@ -132,11 +132,22 @@ async fn download(
     mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let request = ExportVolumeRequest { node: volume.node_id.clone(), volume: volume.name.clone() };
-    client.download(request, NodeOperationsClient::export_volume, |part: ArchivePart| write(&part.data)).await.map_err(|failure| {
+    let mut has_begun = false;
+    let receive = |part: ArchivePart| {
+        has_begun = true;
+        write(&part.data)
+    };
+    let result = client.download(request, NodeOperationsClient::export_volume, receive).await;
+    result.map_err(|failure| {
         if volume.node_state != "ready" {
             return failure.with_hint(format!("repeat this command when {} is ready", volume.node));
         }
-        failure.with_hint("the export is incomplete; if a task has changed a file, scale its service to 0 and repeat this command")
+        if !has_begun {
+            return failure;
+        }
+        failure.with_hint(
+            "the export is incomplete; if a task has changed a file, scale its service to 0 and repeat this command",
+        )
     })
 }
 
