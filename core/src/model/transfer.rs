@@ -304,6 +304,11 @@ impl Transfer {
         self.phase < TransferPhase::Done
     }
 
+    /// Whether the command of a load may be running.
+    pub fn is_loading(&self) -> bool {
+        self.phase == TransferPhase::Copying && self.work.kind() == TransferKind::Load
+    }
+
     /// Whether no task with one of its volumes may start.
     pub fn holds_tasks(&self) -> bool {
         match (self.phase, &self.work) {

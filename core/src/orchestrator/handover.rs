@@ -38,20 +38,21 @@ pub(super) fn readiness(state: &State, service: &Service, successor: &Task, now_
     }
 }
 
-/// Whether a transfer is a load whose command is meant for a task of this service.
+/// Whether a transfer is a load for which the tasks of this service may have to wait.
 fn is_load_of(state: &State, row: &Transfer, service: &Service) -> bool {
-    let TransferWork::Load { service: name, .. } = &row.work else { return false };
-    (name.is_empty() || *name == service.spec.name)
-        && state.services_mounting(&row.volumes[0]).any(|other| other.id == service.id)
+    matches!(row.work, TransferWork::Load { .. }) && state.services_delayed_by(row).contains(&service.id)
 }
 
-/// Returns the load that may be running in a task. A stop would leave a part of the dump in the volume.
+/// Returns the load that may be running in a task or in its namespaces. A stop would leave a part of the dump in the volume.
 fn load_in<'a>(state: &'a State, task: &Task) -> Option<&'a Transfer> {
-    let service = state.service(task.service).filter(|_| task.state == TaskState::Running)?;
+    let ends_with_task = |other: &Task| {
+        if other.service == task.service {
+            return other.id == task.id;
+        }
+        other.node == task.node && state.with_namespace_owners(other.service).contains(&task.service)
+    };
     state.active_transfers().find(|row| {
-        row.phase == TransferPhase::Copying
-            && is_load_of(state, row, service)
-            && state.tasks_mounting(&row.volumes).any(|other| other.id == task.id)
+        row.is_loading() && task.state == TaskState::Running && state.tasks_loading(row).any(ends_with_task)
     })
 }
 

@@ -3,6 +3,7 @@
 pub mod backups;
 mod catalogue;
 mod lives;
+mod loads;
 mod reinstalls;
 mod successors;
 mod targets;

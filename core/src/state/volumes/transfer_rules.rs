@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{empty_start_text, shrunk_text};
 use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
-use crate::model::{Driver, LifeId, Mount, NodeId, NodeState, ServiceId, Task, TransferId, Volume, text, volume};
+use crate::model::{
+    Driver, LifeId, Mount, NodeId, NodeState, RestartCondition, ServiceId, Task, TaskState, TransferId, Volume, text,
+    volume,
+};
 use crate::state::command::Refusal;
 use crate::state::volumes::is_bound_to;
 use crate::state::{State, volumes_of};
@@ -41,7 +44,8 @@ impl State {
 
     /// Returns the transfer that keeps a task from starting on any node.
     pub fn transfer_holding(&self, task: &Task) -> Option<&Transfer> {
-        let mut holding = self.active_transfers().filter(|transfer| transfer.holds_tasks()).peekable();
+        let loads = self.active_transfers().filter(|transfer| self.waits_for_load(task, transfer));
+        let mut holding = self.active_transfers().filter(|transfer| transfer.holds_tasks()).chain(loads).peekable();
         holding.peek()?;
         let spec = self.spec_of(task)?;
         let is_named = |mount: &Mount, name: &String| match volume::is_of_one_node(mount) {
@@ -52,6 +56,41 @@ impl State {
             volume::local_mounts(spec).any(|mount| transfer.volumes.iter().any(|name| is_named(mount, name)))
                 || self.companions_of(transfer).contains(&task.service)
         })
+    }
+
+    /// Whether a task runs only once, and a load runs in another service. A step would migrate a part of the dump.
+    fn waits_for_load(&self, task: &Task, row: &Transfer) -> bool {
+        row.is_loading()
+            && self.format() >= LIVES_FORMAT
+            && self
+                .spec_of(task)
+                .is_some_and(|spec| spec.job.is_some() || spec.restart.condition == RestartCondition::No)
+            && self.tasks_loading(row).any(|other| other.service != task.service)
+    }
+
+    /// Returns the tasks in which the command of a load may be running.
+    pub(crate) fn tasks_loading<'a>(&'a self, row: &'a Transfer) -> impl Iterator<Item = &'a Task> {
+        self.tasks_mounting(&row.volumes).filter(move |task| {
+            let TransferWork::Load { service: name, .. } = &row.work else { return false };
+            task.state == TaskState::Running
+                && (name.is_empty() || self.service(task.service).is_some_and(|it| it.spec.name == *name))
+        })
+    }
+
+    /// Returns a service and those whose namespaces it joins, also through others. Its tasks end with theirs.
+    pub(crate) fn with_namespace_owners(&self, id: ServiceId) -> BTreeSet<ServiceId> {
+        let mut found = BTreeSet::from([id]);
+        let mut unvisited = Vec::from_iter(self.service(id));
+        while let Some(member) = unvisited.pop() {
+            let owners = member.spec.container.joined_services().filter_map(|(_, name)| self.service_by_name(name));
+            unvisited.extend(owners.filter(|owner| found.insert(owner.id)));
+        }
+        found
+    }
+
+    /// Returns the services whose updates may wait for a load.
+    pub(crate) fn services_delayed_by(&self, load: &Transfer) -> BTreeSet<ServiceId> {
+        self.services_mounting(&load.volumes[0]).flat_map(|it| self.with_namespace_owners(it.id)).collect()
     }
 
     /// Returns the services that a transfer stops although they mount none of its volumes.

@@ -295,6 +295,9 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         let followers = apply.state.namespace_companions(&row.volumes, false);
         companions.union(&followers).for_each(|id| apply.changes.add_service(*id));
     }
+    if was_loading {
+        apply.state.services_delayed_by(&row).into_iter().for_each(|id| apply.changes.add_service(id));
+    }
     let released = if row.holds_tasks() { Vec::new() } else { std::mem::take(&mut row.successors) };
     let has_volumes = apply.state.is_in_place(&row);
     write(apply, row);

@@ -1,0 +1,51 @@
+//! Other services wait for a load that they would spoil.
+
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::{Mode, RestartCondition, ServiceSpec};
+use goat_core::state::command::Action;
+
+use super::backups::store;
+use super::{DB, SOURCE, TRANSFER, advance_to, report, running};
+use crate::support::{Leader, Registration, plain_spec, restarting};
+use crate::volumes::mounting;
+
+fn begin_load(leader: &mut Leader) {
+    leader.done(crate::files::create("password", 9));
+    let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+    let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
+    leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+    advance_to(leader, TransferPhase::Copying);
+}
+
+#[test]
+fn a_step_starts_after_the_load() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    let step =
+        leader.start(2, restarting(RestartCondition::No, ServiceSpec { name: "step".into(), ..mounting("data", 1) }));
+    assert_eq!(leader.picture(step), ["1 pending -"]);
+    report(&mut leader, Ok(()));
+    leader.run_workers();
+    assert_eq!(leader.picture(step), ["1 running w1"]);
+}
+
+#[test]
+fn the_owner_of_a_namespace_is_replaced_after_the_load() {
+    for mode in [Mode::Replicated { replicas: 1 }, Mode::Global] {
+        let mut leader = Leader::new();
+        leader.register(Registration::current(SOURCE.bits()));
+        let vpn = leader.start(2, ServiceSpec { mode, ..plain_spec("vpn", 1) });
+        let mut follower = mounting("data", 1);
+        follower.container.namespaces.insert("net".into(), "service:vpn".into());
+        leader.start(1, follower);
+        begin_load(&mut leader);
+        let loading = leader.newest(DB, 1).id;
+        leader.update(vpn, |spec| spec.image = "vpn:2".into());
+        leader.run_workers();
+        leader.run_workers_after(7_200_000);
+        assert!(leader.task(loading).is_ready());
+        report(&mut leader, Ok(()));
+        leader.run_workers();
+        assert!(leader.state.task(loading).is_none_or(|task| !task.is_ready()));
+    }
+}
