@@ -64,8 +64,13 @@ impl ConvergenceTracker {
         self.failed = status.last_failed.clone().or(self.failed.take());
         let mut progress = ServiceProgress::of(status);
         let is_unfinished = service.revision.as_ref().is_some_and(|it| it.state() != Some(UpdateState::Completed));
+        // A task that is stopping still counts as a running replica.
+        let is_stopping = |count: &v1::SlotCount| {
+            count.status() == SlotStatus::InProgress && count.task_state() == Some(TaskState::Running)
+        };
         let has_returned = self.change.kind == ChangeKind::Transfer
             && is_unfinished
+            && !status.counts.iter().any(is_stopping)
             && service.replicas_running >= service.replicas_desired;
         let is_converged = has_returned || status.convergence() == Convergence::Converged;
         let of_tasks = match self.evaluate(&mut progress, now, status, is_converged) {
@@ -268,6 +273,20 @@ mod tests {
             (SlotStatus::Misplaced, 3, Exit::CannotBePlaced),
         ] {
             assert_eq!(result(0..20, |_| blocked(by)), Some((at, Some(exit))), "{by:?}");
+        }
+    }
+
+    #[test]
+    fn a_task_that_an_update_stops_has_not_returned_from_a_transfer() {
+        let change = Change { index: 1, version: 1, kind: ChangeKind::Transfer, monitor: Duration::ZERO };
+        let mut service = v1::Service { replicas_running: 1, replicas_desired: 1, ..Default::default() };
+        service.revision.get_or_insert_default().state = "updating".into();
+        for (slot, is_reached) in [(SlotStatus::InProgress, false), (SlotStatus::Outdated, true)] {
+            let counts = vec![v1::SlotCount { status: slot.into(), task_state: "running".into(), slots: 1 }];
+            let status =
+                v1::ServiceStatus { convergence: Convergence::InProgress.into(), counts, ..Default::default() };
+            let result = ConvergenceTracker::new(change).update(Instant::now(), &service, &status).1;
+            assert_eq!(matches!(result, PollResult::Reached), is_reached, "{slot:?}");
         }
     }
 
