@@ -331,8 +331,12 @@ impl Client {
             let reason = reason.as_deref().unwrap_or("not connected before the timeout expired");
             let _ = write!(message, "\n  {address}: {reason}");
         }
-        Failure::new(Exit::Unreachable, message)
-            .with_hint("check the addresses (-H or GOAT_ADDR) and whether a majority of the managers is running")
+        let hint = if message.contains("the manager is locked") {
+            "`goatctl cluster unlock` unlocks the managers"
+        } else {
+            "check the addresses (-H or GOAT_ADDR) and whether a majority of the managers is running"
+        };
+        Failure::new(Exit::Unreachable, message).with_hint(hint)
     }
 
     /// Runs a command. Unlike other requests, this one is not repeated, since the command may have run.
