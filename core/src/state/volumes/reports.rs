@@ -86,7 +86,10 @@ fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId
         let has_switched = transfer.phase == TransferPhase::Done && transfer.work.kind().properties().places_volumes;
         let is_report_newer = has_switched && use_of(state, found) >= row.last_use.max(Version(1));
         let sets_life = transfer.work.kind() != TransferKind::Backup && is_recent && is_of_row;
-        sets_life && !is_row_newer && !is_report_newer && !has_begun_after(state, transfer, found)
+        // Each transfer of a snapshot is older than the reports to the restored managers. The doubt about a failed load stays.
+        let is_in_doubt = transfer.phase == TransferPhase::Failed && row.life == Some(transfer.new_life());
+        let is_of_snapshot = state.pending_restore().is_some() && !is_in_doubt;
+        sets_life && !is_of_snapshot && !is_row_newer && !is_report_newer && !has_begun_after(state, transfer, found)
     };
     if state.transfers().any(has_set_life) { row.life.or(found.life) } else { found.life }
 }

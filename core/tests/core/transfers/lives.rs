@@ -160,6 +160,22 @@ fn a_report_from_before_a_restore_does_not_take_its_life_back() {
 }
 
 #[test]
+fn managers_from_a_snapshot_learn_of_a_life_that_has_begun_right_after_it() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(SOURCE, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.done(Action::BootstrapFromSnapshot {
+        id: 100,
+        name: "m9".into(),
+        address: "m9.example:1".into(),
+        skip_versions: 1_000,
+    });
+    let of_failed_load = LifeId::beginning_with(SECOND.bits(), "data");
+    report_life(&mut leader, SOURCE, of_failed_load);
+    assert_eq!(life(&leader), of_failed_load);
+}
+
+#[test]
 fn a_life_that_a_later_transfer_begins_counts_right_after_a_restore() {
     let mut leader = with_schedule(BackupMethod::Pause);
     leader.done(restore(SOURCE, true));
