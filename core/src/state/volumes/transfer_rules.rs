@@ -10,7 +10,7 @@ use crate::model::{
     volume,
 };
 use crate::state::command::Refusal;
-use crate::state::volumes::is_bound_to;
+use crate::state::volumes::{is_bound_to, writes};
 use crate::state::{State, volumes_of};
 
 fn refuse<T>(what: String) -> Result<T, Refusal> {
@@ -117,9 +117,13 @@ impl State {
         // The readers on other nodes have copies that the transfer does not touch.
         if let [name] = &row.volumes[..]
             && self.is_in_place(row)
-            && let Some(home) = self.copy_of_writers(name)
         {
-            tasks.retain(|task| task.node == Some(row.node) || task.node == Some(home.node));
+            let only_reads = |task: &&Task| !writes(self, task, name) && !is_bound_to(self, task, name);
+            if let Some(home) = self.copy_of_writers(name) {
+                tasks.retain(|task| task.node == Some(row.node) || task.node == Some(home.node));
+            } else if self.format() >= LIVES_FORMAT && tasks.iter().all(only_reads) {
+                tasks.retain(|task| task.node == Some(row.node));
+            }
         }
         tasks
     }

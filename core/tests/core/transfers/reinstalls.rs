@@ -158,6 +158,21 @@ fn a_restore_fills_the_copy_of_a_reader_only_if_that_of_the_writer_is_lost() {
 }
 
 #[test]
+fn a_restore_works_while_only_a_global_reader_runs() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(Action::RemoveService { id: DB });
+    leader.run_workers();
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    start_global_reader(&mut leader);
+    leader.done(restore(TARGET, true));
+    let row = leader.state.transfer_of("data").expect("it was started");
+    assert_eq!(Vec::from_iter(leader.state.tasks_stopped_by(row).iter().map(|task| task.node)), [Some(TARGET)]);
+    finish(&mut leader);
+    let writer = leader.start(3, ServiceSpec { name: "writer".into(), ..mounting("data", 1) });
+    assert_eq!(leader.nodes_of(writer), [TARGET].into());
+}
+
+#[test]
 fn a_copy_stays_set_aside_while_a_global_service_reads_it() {
     let mut leader = with_schedule(BackupMethod::Pause);
     leader.done(restore(TARGET, true));
