@@ -31,7 +31,7 @@ use crate::rows::name_of;
 use crate::wait::is_run_in_progress;
 use contents::{Source, Versions};
 use dependencies::Dependencies;
-use risks::{ClusterView, risks, volume_names};
+use risks::{ClusterView, has_only_other_copies, risks, volume_names};
 
 const ATTEMPTS: usize = 5;
 
@@ -97,9 +97,15 @@ async fn view_cluster(context: &CommandContext, saved: &State, with_volumes: boo
     let has_mounts = services.iter().flat_map(|service| &service.spec).any(|spec| !spec.mounts.is_empty());
     let volumes =
         if with_volumes || has_mounts { KnownData::read(&context.client).await? } else { KnownData::default() };
+    let mut kept_volumes = volumes.0.clone();
+    if with_volumes && !volumes.0.is_empty() {
+        let present = context.client.list_volumes_and_paths().await?;
+        kept_volumes
+            .retain(|name| !has_only_other_copies(&Vec::from_iter(saved.volumes().copies(name.clone())), &present));
+    }
     let is_saved = |name: &&str| saved.service_by_name(name).is_some_and(|service| !service.removed);
     let later_services = services.iter().map(name_of).filter(|name| !is_saved(name)).map(str::to_owned).collect();
-    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes, later_services })
+    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes, kept_volumes, later_services })
 }
 
 fn accept_risks(risks: &[String], force: bool) -> Result<(), Failure> {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use goat_core::model::volume::{is_anonymous, local_mounts, may_be_named};
-use goat_core::model::{Mode, RestartCondition, ServiceSpec};
+use goat_core::model::{LifeId, Mode, RestartCondition, ServiceSpec, Volume};
 use goat_core::service_restore::{CurrentService, RestoreOutcome, RestorePlan};
 use goat_core::state::{State, can_keep_tasks};
+use goat_proto::v1;
 
 use crate::cmd::changed_mounts::{self, KnownData};
 use crate::cmd::second_writers::{Rivals, as_started};
@@ -18,6 +19,8 @@ pub(super) struct ClusterView {
     pub running_jobs: BTreeSet<String>,
     /// All volumes, if the snapshot has any, or a service has mounts.
     pub volumes: KnownData,
+    /// Their names, without those that [have only other copies](has_only_other_copies).
+    pub kept_volumes: BTreeSet<String>,
     /// Names of the services that the snapshot lacks. A plan for some names does not list them.
     pub later_services: BTreeSet<String>,
 }
@@ -48,7 +51,7 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
         }
         let mounts =
             |spec: &ServiceSpec, volume: &str| local_mounts(spec).any(|mount| may_be_named(mount, spec, volume));
-        for volume in saved_volumes.difference(&cluster.volumes.0) {
+        for volume in saved_volumes.difference(&cluster.kept_volumes) {
             if saved.is_some_and(|saved| mounts(saved, volume)) && now.is_none_or(|now| !mounts(&now.spec, volume)) {
                 found.push(format!("{name} would start with an empty volume {volume}, which was removed since"));
             }
@@ -83,6 +86,17 @@ pub(super) fn volume_names(saved: &State) -> BTreeSet<String> {
     saved.volumes().after(None).map(|volume| volume.name.clone()).collect()
 }
 
+/// Whether tasks were tied to a volume in the snapshot, and only copies without their data are left, as those of a global reader.
+pub(super) fn has_only_other_copies(saved: &[&Volume], present: &[v1::Volume]) -> bool {
+    let tied: Vec<&Volume> = saved.iter().copied().filter(|row| !row.is_spare && !row.is_untied).collect();
+    let Some(first) = tied.first() else { return false };
+    present.iter().filter(|copy| copy.name == first.name).all(|copy| {
+        let has_life = |row: &Volume| copy.life.parse::<LifeId>().is_ok_and(|life| life == row.life());
+        let was_untied = saved.iter().any(|row| row.is_untied && has_life(row));
+        (copy.is_made_for_reader || was_untied) && !tied.iter().copied().any(has_life)
+    })
+}
+
 /// Whether new tasks of the spec start at once, and are not restarted after they have completed.
 fn runs_once(spec: &ServiceSpec) -> bool {
     match &spec.job {
@@ -93,7 +107,7 @@ fn runs_once(spec: &ServiceSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::{Job, Mount, ServiceId, Version};
+    use goat_core::model::{Job, Mount, NodeId, ServiceId, Version};
     use goat_core::service_restore::ServiceRestore;
     use goat_core::state::command::ServiceChange;
 
@@ -107,6 +121,25 @@ mod tests {
             |spec: &ServiceSpec| CurrentService { id, spec: spec.clone(), removed: false, version: Version(1) };
         let cluster = ClusterView { services: now.map(current).into_iter().collect(), ..ClusterView::default() };
         risks(&RestorePlan { services: vec![service] }, &["data".to_owned()].into(), &cluster).join("; ")
+    }
+
+    #[test]
+    fn the_copy_of_a_reader_does_not_pass_for_the_saved_volume() {
+        let life = |seed| LifeId::beginning_with(seed, "data");
+        let row =
+            serde_json::json!({"name": "data", "node": NodeId::from_bits(1), "node_name": "w1", "created_at_ms": 0});
+        let tied = Volume { life: Some(life(1)), ..serde_json::from_value::<Volume>(row).expect("a row") };
+        let read = Volume { life: Some(life(2)), is_untied: true, ..tied.clone() };
+        let copy = |seed, is_made_for_reader| v1::Volume {
+            name: "data".into(),
+            life: life(seed).to_string(),
+            is_made_for_reader,
+            ..Default::default()
+        };
+        assert!(has_only_other_copies(&[&tied, &read], &[copy(2, false), copy(3, true)]));
+        assert!(!has_only_other_copies(&[&tied, &read], &[copy(1, false), copy(2, false)]));
+        assert!(!has_only_other_copies(&[&tied, &read], &[copy(3, false)]), "an import has filled it");
+        assert!(!has_only_other_copies(&[&read], &[copy(2, false)]));
     }
 
     #[test]
