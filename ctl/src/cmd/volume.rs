@@ -141,7 +141,11 @@ fn named(mut volumes: Vec<Volume>, name: &str, node: Option<String>) -> Result<V
 }
 
 fn nodes_with_spares(volumes: &[Volume], name: &str) -> Vec<String> {
-    volumes.iter().filter(|volume| volume.name == name && volume.is_spare).map(|volume| volume.node.clone()).collect()
+    volumes
+        .iter()
+        .filter(|volume| volume.name == name && volume.is_spare && !volume.is_made_for_reader)
+        .map(|volume| volume.node.clone())
+        .collect()
 }
 
 /// Deletes the data before the record, so that an interrupted removal can be repeated.

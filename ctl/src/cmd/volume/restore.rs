@@ -170,7 +170,9 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
     }
     if let Some(spare) = spares.first() {
         let on = &spare.node;
-        let removal = format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost)");
+        let reader = if lost.is_per_node { "; first remove the service that reads it on every node" } else { "" };
+        let removal =
+            format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost{reader})");
         let hint = if spare.is_older_than_backup {
             format!(
                 "that copy is older than the last backup; in case the backup cannot be read, save the copy with `goatctl volume export \
