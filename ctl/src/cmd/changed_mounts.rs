@@ -123,7 +123,9 @@ fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Opti
     let is_plain = wanted.0.is_empty() && wanted.1.is_empty();
     // One mount with the options is enough for the others of its volume.
     let is_still_declared = after.mounts.iter().filter(is_of_volume).any(|mount| device(mount) == had);
-    if had == wanted || (is_plain && is_still_declared) {
+    let was_declared = before.mounts.iter().any(|mount| source_of(mount, before) == source && device(mount) == wanted);
+    let is_unchanged = if is_plain { is_still_declared } else { was_declared };
+    if is_unchanged {
         return None;
     }
     let stays_in_memory = had.1.get("type").is_some_and(|kind| kind == "tmpfs") && is_lasting(new, after);
