@@ -90,7 +90,16 @@ impl State {
 
     /// Returns the services whose updates may wait for a load.
     pub(crate) fn services_delayed_by(&self, load: &Transfer) -> BTreeSet<ServiceId> {
-        self.services_mounting(&load.volumes[0]).flat_map(|it| self.with_namespace_owners(it.id)).collect()
+        let mounting = self.services_mounting(&load.volumes[0]);
+        let mut delayed: BTreeSet<ServiceId> = mounting.flat_map(|it| self.with_namespace_owners(it.id)).collect();
+        // A step that waits holds up the services that come after it.
+        loop {
+            let is_delayed = |name: &String| self.service_by_name(name).is_some_and(|step| delayed.contains(&step.id));
+            let next =
+                self.services().find(|it| !delayed.contains(&it.id) && it.spec.placement.after.iter().any(is_delayed));
+            let Some(next) = next else { return delayed };
+            delayed.insert(next.id);
+        }
     }
 
     /// Returns the services that a transfer stops although they mount none of its volumes.

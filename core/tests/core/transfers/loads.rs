@@ -49,3 +49,18 @@ fn the_owner_of_a_namespace_is_replaced_after_the_load() {
         assert!(leader.state.task(loading).is_none_or(|task| !task.is_ready()));
     }
 }
+
+#[test]
+fn an_update_does_not_time_out_while_its_step_waits_for_the_load() {
+    let mut leader = running(mounting("data", 1));
+    let web = leader.start(3, plain_spec("web", 1));
+    begin_load(&mut leader);
+    leader.start(2, restarting(RestartCondition::No, ServiceSpec { name: "step".into(), ..mounting("data", 1) }));
+    leader.update(web, |spec| {
+        spec.image = "web:2".into();
+        spec.placement.after.extend(["step".to_owned()]);
+    });
+    leader.run_workers();
+    leader.run_workers_after(7_200_000);
+    assert_eq!(leader.state.current_update(web).map(|revision| revision.number), Some(2));
+}
