@@ -128,7 +128,11 @@ impl Filter {
             Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),
             Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
-            Self::Constraint if request.resumes_on == Some(node.id) => true,
+            Self::Constraint
+                if request.resumes_on == Some(node.id) && request.state.has_mounts_of_last_start(request.task) =>
+            {
+                true
+            }
             Self::Constraint => request.spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node)),
             Self::Cpu => wanted.cpu_millis <= free.cpu_millis,
             Self::Memory => wanted.memory_bytes <= free.memory_bytes,

@@ -175,7 +175,7 @@ fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let is_wanted = apply.state.service(task.service).is_some_and(|service| !service.removed);
     let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
     let node_use = apply.state.node_use_for(task, id);
-    let resumes = apply.state.resumes_on(task) == Some(id);
+    let resumes = apply.state.resumes_on(task) == Some(id) && apply.state.has_mounts_of_last_start(task);
     is_wanted
         && apply.state.awaited_before(task).is_none()
         && apply.state.transfer_holding(task).is_none()
