@@ -99,8 +99,8 @@ def test_a_load_names_the_file_that_it_has_replaced_under_its_program(cluster: C
     cluster.goatctl(*backup(directory, *DUMP))
     for script, is_named in [("cat >/data/db", False), ("rm /data/db; cat >/data/db", True)]:
         loaded = cluster.attempt("volume", "restore", "data", "--force", "--monitor", "0", "--load", f"sh -c '{script}'")
-        assert loaded.returncode == 0, loaded.stderr
-        assert ('"/data/db" was replaced' in loaded.stderr) == is_named
+        assert loaded.returncode == (1 if is_named else 0), loaded.stderr
+        assert ('has replaced "/data/db"' in loaded.stderr) == is_named
 
 
 def test_a_volume_that_was_given_up_is_saved_again_when_its_node_returns(cluster: Cluster, directory: Path) -> None:
