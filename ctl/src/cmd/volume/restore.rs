@@ -19,7 +19,7 @@ use crate::wait::WaitOutcome;
 const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
-/// What follows the name in the error of a service whose tasks have failed and are not restarted.
+/// The text after the name in the error of a service whose tasks have failed and are not restarted.
 const HAS_ENDED: &str = " is not running: ";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {

@@ -156,7 +156,7 @@ pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) 
 }
 
 /// Gives a life to each volume that a person has created, if it is empty or takes the place of a marked one. It would otherwise pass
-/// for the data that its name has had before. So would a volume that is bound to an empty directory, whoever has created it.
+/// for the data that its name has had before. So would a volume that is bound to an empty directory, even if GOAT has created it.
 pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for (name, life) in &request.volume_lives {
         let Some(volume) = inspect(runtime, name).await? else {
