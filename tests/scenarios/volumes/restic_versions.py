@@ -34,7 +34,7 @@ def backup(store: Path) -> list[object]:
 def test_a_store_is_created_although_restic_waits_for_its_bucket(cluster: Cluster, directory: Path) -> None:
     store = directory / "store"
     hang = "echo 'Stat(<config/>) returned error, retrying after 1s: The specified bucket does not exist' >&2; exec sleep 900"
-    (directory / "hook").write_text(f'case "$*" in *"cat config") [ -e {store}/config ] || {{ {hang}; }};; esac')
+    (directory / "hook").write_text(f'case "$*" in snapshots* | *"cat config") [ -e {store}/config ] || {{ {hang}; }};; esac')
     cluster.goatctl(*backup(store))
     assert restic(store, "dump", "latest", "/_data/db") == "rows"
 
