@@ -9,7 +9,7 @@ use super::{DB, SOURCE, TRANSFER, advance_to, report, running};
 use crate::support::{Leader, Registration, plain_spec, restarting};
 use crate::volumes::mounting;
 
-fn begin_load(leader: &mut Leader) {
+pub fn begin_load(leader: &mut Leader) {
     leader.done(crate::files::create("password", 9));
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };

@@ -2,12 +2,13 @@
 
 use goat_core::model::TransferId;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
-use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, plan_report};
 
 use super::backups::store;
+use super::loads::begin_load;
 use super::{DB, SOURCE, TRANSFER, advance_to, report, running, with_logs};
 use crate::support::Leader;
 
@@ -69,11 +70,7 @@ fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
 fn an_update_waits_for_a_load_beyond_its_deadline() {
     for result in [Ok(()), Err("exit code 1".to_owned())] {
         let mut leader = running(with_logs());
-        leader.done(crate::files::create("password", 9));
-        let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
-        let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
-        leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
-        advance_to(&mut leader, TransferPhase::Copying);
+        begin_load(&mut leader);
         let loading = leader.newest(DB, 1).id;
         leader.update(DB, |spec| spec.image = "app:2".into());
         leader.run_workers();
