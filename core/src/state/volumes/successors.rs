@@ -58,15 +58,18 @@ impl State {
         if self.format() < LIVES_FORMAT {
             return None;
         }
-        let last = self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.started_at_ms.is_some())?;
+        let last = self.last_start(task)?;
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
     }
 
     /// Whether a task mounts what the last started one of its slot did. Otherwise it is bound by its constraints, even if it resumes.
     pub(crate) fn has_mounts_of_last_start(&self, task: &Task) -> bool {
         let mounts = |task: &Task| self.spec_of(task).map(|spec| &spec.mounts);
-        let last = self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.started_at_ms.is_some());
-        last.is_some_and(|last| mounts(last) == mounts(task))
+        self.last_start(task).is_some_and(|last| mounts(last) == mounts(task))
+    }
+
+    fn last_start(&self, task: &Task) -> Option<&Task> {
+        self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.started_at_ms.is_some())
     }
 
     /// Returns the tasks that transfers have stopped, and whose slots may need their room on the source again.
