@@ -1,7 +1,7 @@
 //! Workers that join again as new nodes, after moves and restores have left several copies.
 
 use goat_core::model::backup::BackupMethod;
-use goat_core::model::transfer::TransferPhase;
+use goat_core::model::transfer::{TransferPhase, TransferWork};
 use goat_core::model::volume::FoundVolume;
 use goat_core::model::{Mode, NodeId, ServiceSpec};
 use goat_core::problems::copies::copy_warnings;
@@ -202,4 +202,41 @@ fn a_global_reader_takes_no_copy_into_use() {
     assert_eq!(volumes.get("data", SOURCE), before.as_ref());
     assert!(volumes.get("data", third).expect("a reader runs there").is_made_for_reader());
     assert_eq!(Vec::from_iter(volumes.nodes_with("data")), [TARGET]);
+}
+
+/// Returns a cluster in which only a global reader has had the volume.
+fn with_reader_first() -> Leader {
+    let mut leader = running(mounting("other", 1));
+    start_global_reader(&mut leader);
+    leader
+}
+
+fn start_writer(leader: &mut Leader) -> NodeId {
+    let writer = leader.start(4, ServiceSpec { name: "writer".into(), ..mounting("data", 1) });
+    *leader.nodes_of(writer).first().expect("it runs")
+}
+
+#[test]
+fn a_writer_sets_aside_the_copies_of_a_reader_that_has_started_first() {
+    let mut leader = with_reader_first();
+    let from = start_writer(&mut leader);
+    let to = if from == SOURCE { TARGET } else { SOURCE };
+    assert_eq!(Vec::from_iter(leader.state.volumes().nodes_with("data")), [from]);
+    assert!(copy_warnings(&leader.state).is_empty());
+    assert_eq!(leader.reload().rows(), leader.state.rows());
+
+    let check =
+        |overwrites| leader.state.check_transfer(&["data".into()], to, &TransferWork::Move { from, overwrites });
+    assert!(check(true).is_ok());
+    assert!(check(false).is_err(), "a person may have filled that copy");
+}
+
+#[test]
+fn the_copies_of_a_reader_stay_in_use_if_a_task_has_written_them() {
+    let mut leader = with_reader_first();
+    let id = leader.start(3, ServiceSpec { name: "filler".into(), mode: Mode::Global, ..mounting("data", 1) });
+    leader.done(Action::RemoveService { id });
+    leader.run_workers();
+    start_writer(&mut leader);
+    assert_eq!(Vec::from_iter(leader.state.volumes().nodes_with("data")), [SOURCE, TARGET]);
 }
