@@ -72,6 +72,10 @@ pub struct Volume {
     /// Whether only tasks have used this copy that take the volume of any node, such as those of a global service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_untied: bool,
+    /// Whether the row was written for a new untied task, and all tasks since were untied and could only read. The copy need not be
+    /// empty: a person may have filled it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_only_read: bool,
     /// The last version at which managers have chosen this copy, for a task or in a transfer; 0 if none is known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_use: Version,
@@ -151,6 +155,7 @@ impl Volume {
             former_life: None,
             is_diverged: false,
             is_untied: false,
+            is_only_read: false,
             last_use: Version(0),
             is_marked: false,
         }

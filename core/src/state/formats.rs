@@ -195,7 +195,8 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 
 impl Versioned for Volume {
     fn format(&self) -> u8 {
-        if self.life.is_some() || self.is_diverged || self.is_untied || self.last_use.0 > 0 || self.is_marked {
+        let names_use = self.is_untied || self.is_only_read || self.last_use.0 > 0;
+        if self.life.is_some() || self.is_diverged || names_use || self.is_marked {
             return LIVES_FORMAT;
         }
         let is_path = volume::split_path_record(&self.name).is_some();

@@ -303,7 +303,8 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
             Some(row) if is_reader => Volume { claimed_by: None, ..row.clone() },
             Some(row) => {
                 let is_untied = is_untied && (row.is_untied || row.is_spare);
-                if row.claimed_by.is_none() && !row.is_spare && row.is_untied == is_untied && last_use <= row.last_use {
+                let has_same_use = !row.is_spare && !row.is_only_read && row.is_untied == is_untied;
+                if row.claimed_by.is_none() && has_same_use && last_use <= row.last_use {
                     continue;
                 }
                 Volume {
@@ -312,6 +313,7 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     left_at_ms: 0,
                     is_diverged: false,
                     is_untied,
+                    is_only_read: false,
                     last_use: last_use.max(row.last_use),
                     ..row.clone()
                 }
@@ -319,16 +321,34 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
             None => Volume {
                 is_spare: is_reader && state.volumes.copies(name.clone()).any(|other| !other.is_untied),
                 is_untied,
+                is_only_read: is_reader && is_new,
                 last_use,
                 claimed_by: is_new.then_some(task.id),
                 is_unconfirmed: is_new && state.format() >= SAFETY_FORMAT,
                 // The task starts empty. Otherwise it was found running, and its node will report the life.
                 life: (is_new && state.format() >= LIVES_FORMAT).then(|| LifeId::beginning_with(task.id.bits(), &name)),
-                ..Volume::confirmed(name, node.id, node.name.clone(), state.clock_ms())
+                ..Volume::confirmed(name.clone(), node.id, node.name.clone(), state.clock_ms())
             },
         };
         let row = with_life_after_return(state, task, row);
         put(state, rows, row);
+        if is_chosen && writes(state, task, &name) {
+            set_aside_copies_of_readers(state, rows, &name);
+        }
+    }
+}
+
+/// Makes the copies of readers that have started before the writer spare ones, like those of later readers.
+fn set_aside_copies_of_readers(state: &mut State, rows: &mut Vec<RowChange>, name: &str) {
+    // A transfer has chosen its tasks by the copies in use, and restored managers may not know all writers yet.
+    if state.transfer_of(name).is_some() || state.pending_restore().is_some() {
+        return;
+    }
+    // A reported use is that of a task which lost managers have placed.
+    let is_of_reader = |row: &&Volume| row.is_only_read && !row.is_spare && row.last_use.0 == 0;
+    let copies: Vec<Volume> = state.volumes.copies(name.to_owned()).filter(is_of_reader).cloned().collect();
+    for row in copies {
+        put(state, rows, Volume { is_spare: true, ..row });
     }
 }
 

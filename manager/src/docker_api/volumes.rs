@@ -84,6 +84,7 @@ mod tests {
             former_life: None,
             is_diverged: false,
             is_untied: false,
+            is_only_read: false,
             is_marked: false,
             last_use: Default::default(),
         };
