@@ -202,11 +202,18 @@ pub async fn kill_all_leftovers(layout: &Layout) {
 pub fn is_subnet_reused(ended: &Layout) -> bool {
     let name = namespace(ended, 1);
     let dir = format!("{}/", ended.dir.display());
-    command_lines().iter().any(|(_, args)| {
+    command_lines().iter().any(|(pid, args)| {
         args.first().is_some_and(|program| program.ends_with("dockerd"))
             && args.iter().any(|arg| arg.ends_with(&name))
             && !args.iter().any(|arg| arg.contains(&dir))
+            && shares_namespace_names(*pid)
     })
+}
+
+/// Whether a process sees the same `/run/netns`. With a private one, another cluster can have the same subnet and names.
+fn shares_namespace_names(pid: i32) -> bool {
+    let identity = |path: &str| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    identity("/run/netns").is_some_and(|own| identity(&format!("/proc/{pid}/root/run/netns")) == Some(own))
 }
 
 /// Kills everything that a dead daemon had started, including containers that were just starting, as a power failure of
@@ -246,14 +253,16 @@ fn kill_tunnel(layout: &Layout, n: u8) {
 /// Returns the processes left by a daemon: containerd, the shims, their children (the containers), and the registry.
 fn leftover_processes(layout: &Layout, n: u8) -> Vec<ProcessId> {
     let (dir, name) = (layout.daemon_dir(n), namespace(layout, n));
-    let is_its = |args: &[String]| {
+    let is_its = |pid: i32, args: &[String]| {
         let program = args.first().and_then(|program| Path::new(program).file_name()?.to_str()).unwrap_or_default();
         let is_part = ["containerd", "dockerd", "docker-registry"].contains(&program);
         let is_part = is_part || program.starts_with("containerd-shim");
-        is_part && args.iter().any(|arg| *arg == name || Path::new(arg).starts_with(&dir))
+        // Only the name identifies the shims of the machine's containerd, and the processes of a directory that was moved.
+        is_part
+            && args.iter().any(|arg| (*arg == name && shares_namespace_names(pid)) || Path::new(arg).starts_with(&dir))
     };
     let all = command_lines();
-    let parts: Vec<i32> = all.iter().filter(|(_, args)| is_its(args)).map(|(pid, _)| *pid).collect();
+    let parts: Vec<i32> = all.iter().filter(|(pid, args)| is_its(*pid, args)).map(|(pid, _)| *pid).collect();
     let children = all.iter().map(|(pid, _)| *pid).filter(|pid| parent_of(*pid).is_some_and(|of| parts.contains(&of)));
     children.chain(parts.iter().copied()).filter_map(ProcessId::of).filter(ProcessId::is_alive).collect()
 }
