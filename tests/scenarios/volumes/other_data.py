@@ -181,6 +181,19 @@ def test_a_new_subpath_has_the_owner_of_its_volume(cluster: Cluster, directory: 
     assert cluster.goatctl("exec", "db.1", "--", "stat", "-c", "%u:%g", "/data") == "999:998\n"
 
 
+def test_an_import_empties_a_subpath_only_on_purpose(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "type=volume,source=data,target=/data,volume-subpath=pg")
+    (cluster.files("data") / "pg/rows").touch()
+    source = directory / "source"
+    source.mkdir()
+    (source / "rows").touch()
+    expect(cluster.refusal("volume", "import", "data", source, "--force", *NOW), "lack the subpath pg")
+    assert cluster.goatctl("exec", "db.1", "--", "ls", "/data") == "rows\n"
+    (source / "rows").unlink()
+    expect(cluster.attempt("volume", "import", "data", source, "--force", *NOW).stderr, "finds it empty")
+    assert cluster.goatctl("exec", "db.1", "--", "ls", "/data") == ""
+
+
 def test_an_export_cuts_no_name(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     (cluster.files("data") / f"{'a' * 120}\nb").touch()

@@ -70,11 +70,6 @@ pub trait VolumeData: Send + Sync {
 
     async fn unpin(&self, transfer: TransferId) -> Result<(), Error>;
 
-    /// Returns the directories in a volume that containers mount, whether or not they run.
-    async fn mounted_subpaths(&self, _name: &str) -> Result<Vec<PathBuf>, Error> {
-        Ok(Vec::new())
-    }
-
     /// Pins are not among them.
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error>;
 

@@ -62,7 +62,7 @@ pub(super) async fn run(
         let upload = tokio::time::timeout(CLIENT_TIMEOUT, async { uploads.receiver.lock().await.recv().await }).await;
         let Upload { archive, result } = upload.ok().flatten().ok_or_else(silent_client)?;
         // The client sends its archive once, so no error is worth another attempt.
-        let received = receive(job, name, archive, &staged.dir).await.map_err(|error| error.text);
+        let received = receive(job, order, name, archive, &staged.dir).await.map_err(|error| error.text);
         let _ = result.send(received.clone());
         received.map_err(Error::permanent)?;
         staged.set_complete(name, String::new(), life_of(order, name)).await?;
@@ -75,11 +75,16 @@ pub(super) async fn run(
         return staged.commit(job, order, name, HashMap::new()).await;
     }
     job.machine.fetch_images(order).await?;
-    staging::warn_of_subpaths(job, name, &staged.dir).await?;
     staging::pin_present(job, order, name).await
 }
 
-async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -> Result<(), Error> {
+async fn receive(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    name: &str,
+    archive: DuplexStream,
+    dir: &Path,
+) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
     let had_list = replaced.as_deref().is_some_and(has_list);
     let root = dir.to_owned();
@@ -113,6 +118,9 @@ async fn receive(job: &Job<'_>, name: &str, archive: DuplexStream, dir: &Path) -
     if warnings.contains("Cannot ") {
         job.warn(&warnings);
     }
+    // An import without files is meant to empty the volume.
+    let remedy = staging::has_entries(dir).then_some("move the files there, or add it as an empty directory");
+    staging::check_subpaths(job, order, name, dir, remedy).await?;
     if name.contains(COPY_INFIX) {
         let root = dir.to_owned();
         blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;

@@ -67,6 +67,8 @@ pub(super) async fn run(
             }
             job.warn(&lack);
         }
+        let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
+        staging::check_subpaths(job, order, name, &staged.dir, remedy.as_deref()).await?;
         staged.set_complete(name, backup.id, Some(backup.life)).await?;
         log_step(job.id, "mark");
     }
@@ -80,10 +82,7 @@ pub(super) async fn run(
         TransferPhase::Copying if is_load => load::run(job, order, name, &staged.dir).await,
         TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
         _ if is_load => Ok(()),
-        _ => {
-            staging::warn_of_subpaths(job, name, &staged.dir).await?;
-            staging::pin_present(job, order, name).await
-        }
+        _ => staging::pin_present(job, order, name).await,
     }
 }
 

@@ -8,7 +8,7 @@
 //! The commit exchanges two directories in one system call. The inode then shows whether that has happened, so no repetition can
 //! exchange them again, and none takes another directory for the exchanged one.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -100,19 +100,52 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
     Ok(())
 }
 
-/// Warns if the new files lack a directory that tasks mount. The next task would create it.
-pub(super) async fn warn_of_subpaths(job: &Job<'_>, name: &str, dir: &Path) -> Result<(), Error> {
-    let missing = missing_dirs(dir, &job.machine.volumes().mounted_subpaths(name).await?);
-    if !missing.is_empty() {
-        job.warn(&format!("the new files of {name} lack the subpath {missing}, so a task that mounts it finds no data; move the files there, or change the mount"));
+/// Refuses new files with which a task could not mount its subpath, or would lose all data there. Warns of other missing
+/// subpaths, which the next task creates. `remedy` says how to accept the loss; it is `None` if the user has done so.
+pub(super) async fn check_subpaths(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    name: &str,
+    dir: &Path,
+    remedy: Option<&str>,
+) -> Result<(), Error> {
+    for subpath in &order.subpaths {
+        if has_subpath(dir, subpath)? {
+            continue;
+        }
+        let lack = format!("the new files of {name} lack the subpath {subpath}");
+        let present = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
+        if let Some(remedy) = remedy
+            && present.is_some_and(|root| has_entries(&root.join(subpath)))
+        {
+            return Err(Error::permanent(format!("{lack}, in which a service has data now; {remedy}")));
+        }
+        job.warn(&format!("{lack}, so a task that mounts it finds it empty"));
     }
     Ok(())
 }
 
-fn missing_dirs(root: &Path, subpaths: &[PathBuf]) -> String {
-    let missing = subpaths.iter().filter(|path| !root.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()));
-    let names: BTreeSet<String> = missing.map(|path| path.display().to_string()).collect();
-    Vec::from_iter(names).join(", ")
+/// Fails if a file or a link is in the way.
+fn has_subpath(root: &Path, subpath: &str) -> Result<bool, Error> {
+    let mut path = PathBuf::new();
+    for part in Path::new(subpath) {
+        path.push(part);
+        let found = match root.join(&path).symlink_metadata() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            found => found?,
+        };
+        if !found.is_dir() {
+            return Err(Error::permanent(format!(
+                "{} is a file or a link in the new files, so no task could mount the subpath {subpath}; change the mount first",
+                path.display()
+            )));
+        }
+    }
+    Ok(true)
+}
+
+pub(super) fn has_entries(dir: &Path) -> bool {
+    dir.read_dir().is_ok_and(|mut entries| entries.next().is_some())
 }
 
 impl Staged {
@@ -259,9 +292,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_missing_subpath_is_named_once() {
+    fn a_subpath_may_be_missing_but_not_behind_a_file_or_a_link() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(dir.path().join("a")).expect("created");
-        assert_eq!(missing_dirs(dir.path(), &["pg", "a", "a/b", "pg"].map(PathBuf::from)), "a/b, pg");
+        std::fs::write(dir.path().join("file"), "").expect("written");
+        std::os::unix::fs::symlink(".", dir.path().join("link")).expect("linked");
+        let found = ["a", "a/b", "pg/data", "file", "link/a"].map(|subpath| has_subpath(dir.path(), subpath).ok());
+        assert_eq!(found, [Some(true), Some(false), Some(false), None, None]);
     }
 }

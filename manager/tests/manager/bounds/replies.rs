@@ -163,6 +163,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "spared_volumes",
             "marked_volumes",
             "stopped_tasks",
+            "subpaths",
             "task_id",
             "volumes",
         ],

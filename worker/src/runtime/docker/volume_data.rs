@@ -1,7 +1,7 @@
 //! The files of Docker's local volumes. A transfer collects files in a staging volume, so that no task can find half of them.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
@@ -114,14 +114,6 @@ impl VolumeData for DockerRuntime {
 
     async fn unpin(&self, transfer: TransferId) -> Result<(), Error> {
         pins::remove(self, |pin| pins::transfer_of(pin) == Some(transfer)).await
-    }
-
-    async fn mounted_subpaths(&self, name: &str) -> Result<Vec<PathBuf>, Error> {
-        let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(Vec::new()) };
-        let listed = volumes::containers_with(self, name, &["created", "running", "paused", "exited"]).await?;
-        let sources = listed.into_iter().filter_map(|it| it.mounts).flatten().filter_map(|mount| mount.source);
-        let inner = sources.filter_map(|source| Path::new(&source).strip_prefix(&dir).ok().map(Path::to_path_buf));
-        Ok(inner.filter(|path| !path.as_os_str().is_empty()).collect())
     }
 
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {

@@ -1,11 +1,12 @@
 //! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::volumes::transfers` decides.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::{BackupStore, VolumeBackups};
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
+use goat_core::model::volume::may_be_named;
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
@@ -76,6 +77,16 @@ fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy
         Vec::new()
     };
     slots.into_iter().map(|(_, spec)| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
+}
+
+/// Returns the directories of a volume that services mount, whether or not they have tasks.
+fn subpaths(state: &State, name: &str) -> Vec<String> {
+    let mut paths = BTreeSet::new();
+    for service in state.services_mounting(name).filter(|service| !service.removed) {
+        let mounts = service.spec.mounts.iter().filter(|mount| may_be_named(mount, &service.spec, name));
+        paths.extend(mounts.map(|mount| mount.subpath.clone()).filter(|path| !path.is_empty()));
+    }
+    paths.into_iter().collect()
 }
 
 fn backups_in_store<'a>(state: &'a State, backup: &BackupReference) -> Option<&'a VolumeBackups> {
@@ -184,6 +195,9 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     order.is_life_recorded = is_life_recorded(&state, row);
     if row.work.kind().properties().places_volumes {
         order.spared_volumes = spared_volumes(&state, row);
+    }
+    if matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }) {
+        order.subpaths = subpaths(&state, &row.volumes[0]);
     }
     order.work = Some(match &row.work {
         TransferWork::Import { overwrites } => {
