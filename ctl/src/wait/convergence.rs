@@ -291,6 +291,18 @@ mod tests {
     }
 
     #[test]
+    fn a_failing_successor_does_not_fail_a_transfer_whose_task_is_starting() {
+        let change = Change { index: 1, version: 1, kind: ChangeKind::Transfer, monitor: Duration::ZERO };
+        for is_successor in [true, false] {
+            let mut status = blocked(SlotStatus::BackOff);
+            status.slots[0].task = Some(v1::Task { is_successor, ..Default::default() });
+            status.counts = vec![v1::SlotCount { status: status.blocked_by, task_state: "starting".into(), slots: 1 }];
+            let result = ConvergenceTracker::new(change).update(Instant::now(), &v1::Service::default(), &status).1;
+            assert_eq!(matches!(result, PollResult::Pending(_)), is_successor);
+        }
+    }
+
+    #[test]
     fn a_gap_between_polls_or_a_changed_task_restarts_the_stable_time() {
         let unplaceable = |last_change| v1::ServiceStatus { last_change, ..blocked(SlotStatus::Unplaceable) };
         assert_eq!(result([0, 9, 10, 11, 12], |_| unplaceable(1)), Some((12, Some(Exit::CannotBePlaced))));
