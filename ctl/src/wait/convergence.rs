@@ -115,7 +115,7 @@ impl ConvergenceTracker {
         let is_returning = self.change.kind == ChangeKind::Transfer
             && status.counts.iter().any(|count| count.task_state().is_some_and(is_starting));
         match slot.status {
-            SlotStatus::Unplaceable if slot.task.is_successor && is_returning => PollResult::Pending(STABLE_AFTER),
+            _ if slot.task.is_successor && is_returning => PollResult::Pending(STABLE_AFTER),
             SlotStatus::CrashLoop if failing < FAILING_FOR => PollResult::Pending(FAILING_FOR - failing),
             SlotStatus::CrashLoop | SlotStatus::BackOff => PollResult::Failed(self.crash_loop_failure(progress, slot)),
             _ if unchanged < STABLE_AFTER => PollResult::Pending(STABLE_AFTER - unchanged),
