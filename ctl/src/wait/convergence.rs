@@ -174,8 +174,12 @@ impl ConvergenceTracker {
             }
         };
         let message = format!("{what}: {}{}", progress.summary(), progress.problems(SlotStatus::Failed));
+        let remedy = match self.change.kind {
+            ChangeKind::Transfer => format!(", but `goatctl service restart {}` does", progress.name),
+            _ => String::new(),
+        };
         Failure::new(Exit::TasksFail, message).with_hint(format!(
-            "its restart policy does not restart it; `goatctl task logs {}.{}` shows its output",
+            "its restart policy does not restart it{remedy}; `goatctl task logs {}.{}` shows its output",
             progress.name,
             progress.slots.iter().find(|slot| slot.status == SlotStatus::Failed).map_or(1, |slot| slot.number)
         ))

@@ -194,6 +194,23 @@ def test_an_import_empties_a_subpath_only_on_purpose(cluster: Cluster, directory
     assert cluster.goatctl("exec", "db.1", "--", "ls", "/data") == ""
 
 
+@pytest.mark.parametrize("policy", ["on-failure:1", "no"])
+def test_new_files_start_a_given_up_service_unless_it_runs_once(cluster: Cluster, project: Project, directory: Path, policy: str) -> None:
+    db = service("data:/data") | {"command": ["sh", "-c", "test -e /data/rows && exec sleep 600"], "restart": policy}
+    project.write({"db": db}, volumes=VOLUMES)
+    project.apply("--detach")
+    expect(cluster.attempt("service", "scale", "shop-db", "1", "--monitor", "5s").stderr, "does not restart it")
+    source = directory / "source"
+    source.mkdir()
+    (source / "rows").touch()
+    imported = cluster.attempt("volume", "import", "data", source, "--force", *NOW)
+    if policy == "no":
+        expect(imported.stderr, "data was imported", "`goatctl service restart shop-db`")
+    else:
+        assert imported.returncode == 0, imported.stderr
+        project.inside("db", "test -e /data/rows")
+
+
 def test_an_export_cuts_no_name(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     (cluster.files("data") / f"{'a' * 120}\nb").touch()

@@ -12,15 +12,13 @@ use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::restore::current_services;
 use crate::command_context::CommandContext;
-use crate::exit::{Exit, Failure, print_stderr};
+use crate::exit::{Failure, print_stderr};
 use crate::wait::WaitOutcome;
 
 /// A part of the error of a load without a task.
 const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
-/// The text after the name in the error of a service whose tasks have failed and are not restarted.
-const HAS_ENDED: &str = " is not running: ";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
@@ -76,20 +74,8 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
              goatctl service scale SERVICE 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
         )),
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
-        false => with_restart_hint(failure),
+        false => failure,
     })
-}
-
-/// Says how to start a service that its restart policy has given up. A restore starts only the tasks that it has stopped.
-fn with_restart_hint(failure: Failure) -> Failure {
-    let Some((service, _)) = failure.message.split_once(HAS_ENDED).filter(|_| failure.exit == Exit::TasksFail) else {
-        return failure;
-    };
-    let done = failure.hint.as_ref().map_or(String::new(), |done| format!("{done}; "));
-    let hint = format!(
-        "{done}the restart policy of {service} does not start it again, so run `goatctl service restart {service}`"
-    );
-    failure.with_hint(hint)
 }
 
 /// Names the volume of a stack that a user has called by its key in the file.
@@ -309,14 +295,6 @@ async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_restore_says_how_to_start_a_service_that_was_given_up() {
-        let ended = Failure::new(Exit::TasksFail, "db is not running: 1 failed").with_hint("data was restored");
-        let hint = with_restart_hint(ended).hint.unwrap_or_default();
-        assert!(hint.starts_with("data was restored; ") && hint.ends_with("`goatctl service restart db`"), "{hint}");
-        assert_eq!(with_restart_hint(Failure::failed("the server is not running: no socket")).hint, None);
-    }
 
     #[test]
     fn only_copies_on_members_hold_up_a_dump() {

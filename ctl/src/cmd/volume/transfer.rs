@@ -1,19 +1,23 @@
 //! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
 
+use goat_core::model::RestartCondition;
 use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
-use goat_proto::v1::{CancelTransferRequest, ListTransfersRequest, MoveVolumesRequest, Transfer, Volume};
+use goat_proto::v1::{
+    CancelTransferRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest, SlotStatus,
+    StopTaskRequest, Transfer, Volume,
+};
 use serde_json::json;
 
 use crate::cli::{ConvergeFlags, MoveArgs};
-use crate::client::{TransfersClient, new_request_id};
+use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
 use crate::cmd::changed_mounts::is_lasting;
 use crate::cmd::restore::current_services;
 use crate::cmd::service::wait_for_convergence;
 use crate::command_context::CommandContext;
-use crate::exit::{Failure, print_stderr};
+use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
 use crate::rows::{name_of, non_empty};
 use crate::wait::{Change, ChangeKind, ConvergenceWait, TransferWait, WaitOutcome, transfer_detail, wait};
@@ -79,11 +83,41 @@ pub(super) async fn follow(
     if transfer.kind == TransferKind::Restore.as_str() && !services.is_empty() && !flags.wait.quiet {
         print_stderr(&format!("{done}; waiting for {}, which Ctrl-C does not affect", services.join(", ")));
     }
+    let has_new_files = [TransferKind::Restore, TransferKind::Import].iter().any(|kind| transfer.kind == kind.as_str());
+    if has_new_files {
+        restart_given_up(context, &services).await.map_err(|failure| failure.with_hint(&done))?;
+    }
     let running = wait_for_services(context, &services, flags).await;
-    if [TransferKind::Restore, TransferKind::Import].iter().any(|kind| transfer.kind == kind.as_str()) {
+    if has_new_files {
         sent_files::report_displaced(client, &transfer.volumes[0]).await;
     }
-    Ok((running.map_err(|failure| failure.with_hint(done))?, transfer))
+    let with_result = |failure: Failure| {
+        let hint = match &failure.hint {
+            Some(remedy) if failure.exit == Exit::TasksFail => format!("{done}; {remedy}"),
+            _ => done,
+        };
+        failure.with_hint(hint)
+    };
+    Ok((running.map_err(with_result)?, transfer))
+}
+
+/// Replaces the tasks that have used up their attempts with the earlier files. A service that is never restarted stays as it is:
+/// it may be the migration that has damaged them.
+async fn restart_given_up(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
+    let mut services = current_services(context).await?;
+    services
+        .retain(|it| !it.removed && names.contains(&it.spec.name) && it.spec.restart.condition != RestartCondition::No);
+    for service in services {
+        let request = GetServiceStatusRequest { reference: service.id.to_string(), since_index: 0 };
+        let slots = context.client.unary(request, Control::get_service_status).await?.slots;
+        for task in slots.into_iter().filter(|slot| slot.status() == SlotStatus::Failed).filter_map(|slot| slot.task) {
+            print_stderr(&format!("restarting {}.{}, which its restart policy has given up", task.service, task.slot));
+            let request =
+                StopTaskRequest { request_id: new_request_id(), reference: task.id, moved: true, restart: true };
+            context.client.unary(request, Control::stop_task).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the services of a transfer, without those that still wait for another volume of a lost node.
