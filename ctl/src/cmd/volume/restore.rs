@@ -105,16 +105,8 @@ async fn stored_load_command(
     let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));
     let chosen = wanted.max_by_key(|it| (it.life == row.life, is_last_good(it)));
-    let Some(dump) = chosen.filter(|it| it.method == DUMP_METHOD) else { return Ok(Vec::new()) };
-    if dump.has_other_command && snapshot.is_empty() {
-        let regular = backups.iter().rfind(|it| it.life == dump.life && !it.has_other_command && !it.is_small);
-        let before = regular.map(|it| format!("`--backup {:.8}` restores the last regular one; ", it.id));
-        return Err(Failure::failed(format!(
-            "the newest dump of {name} was made with another command than the stored one"
-        ))
-        .with_hint(format!("{}`--backup {:.8}` loads that dump", before.unwrap_or_default(), dump.id)));
-    }
-    Ok(known.load_command.clone())
+    let is_dump = chosen.is_some_and(|it| it.method == DUMP_METHOD);
+    Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
 }
 
 /// Returns the earlier copies on removed nodes. No command reaches their files, but tasks would wait for them.
