@@ -32,10 +32,18 @@ pub struct KnownData(pub BTreeSet<String>);
 
 impl KnownData {
     pub async fn read(client: &Client) -> Result<Self, Failure> {
+        Ok(Self::of(&Self::list(client).await?))
+    }
+
+    pub fn of(copies: &[Volume]) -> Self {
+        Self(copies.iter().map(|copy| copy.name.clone()).collect())
+    }
+
+    pub async fn list(client: &Client) -> Result<Vec<Volume>, Failure> {
         match client.list_volumes_and_paths().await {
             // An older manager records no volumes.
-            Err(failure) if failure.is_unsupported() => Ok(Self::default()),
-            volumes => Ok(Self(volumes?.into_iter().map(|volume| volume.name).collect())),
+            Err(failure) if failure.is_unsupported() => Ok(Vec::new()),
+            listed => listed,
         }
     }
 

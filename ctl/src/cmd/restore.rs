@@ -95,11 +95,10 @@ async fn view_cluster(context: &CommandContext, saved: &State, with_volumes: boo
     let running = services.iter().filter(|service| is_run_in_progress(service));
     let running_jobs = running.map(|service| name_of(service).to_owned()).collect();
     let has_mounts = services.iter().flat_map(|service| &service.spec).any(|spec| !spec.mounts.is_empty());
-    let volumes =
-        if with_volumes || has_mounts { KnownData::read(&context.client).await? } else { KnownData::default() };
+    let present = if with_volumes || has_mounts { KnownData::list(&context.client).await? } else { Vec::new() };
+    let volumes = KnownData::of(&present);
     let mut kept_volumes = volumes.0.clone();
-    if with_volumes && !volumes.0.is_empty() {
-        let present = context.client.list_volumes_and_paths().await?;
+    if with_volumes {
         kept_volumes
             .retain(|name| !has_only_other_copies(&Vec::from_iter(saved.volumes().copies(name.clone())), &present));
     }
