@@ -106,7 +106,7 @@ enum AttemptError {
     /// The manager's answer; any other manager would give the same.
     Final(Status),
     /// Worth retrying with another manager.
-    Retry { manager: usize, why: String, is_reached: bool },
+    Retry { manager: usize, why: String, is_reached: bool, is_locked: bool },
 }
 
 /// Requests all pages and collects their rows in the first reply.
@@ -249,18 +249,20 @@ impl Client {
         let share = (within / self.addresses.len() as u32).max(NEXT_MANAGER_AFTER);
         let mut reasons: Vec<Option<String>> = vec![None; self.addresses.len()];
         let (mut attempts, mut backoff, mut is_any_reached) = (Attempts::new(), BACKOFF, false);
+        let mut is_any_locked = false;
         loop {
             let first = self.preferred.get();
             for step in 0..self.addresses.len() {
                 let at = (first + step) % self.addresses.len();
                 let left = deadline.saturating_duration_since(Instant::now()).min(share);
                 if left.is_zero() {
-                    return Err(self.unreachable(started.elapsed(), &reasons));
+                    return Err(self.unreachable(started.elapsed(), &reasons, is_any_locked));
                 }
                 match self.try_manager(at, left, &mut attempts, &call).await {
                     Ok(reply) => return Ok(reply),
                     Err(AttemptError::Final(status)) => return Err(Failure::from_status(&status)),
-                    Err(AttemptError::Retry { manager, why, is_reached }) => {
+                    Err(AttemptError::Retry { manager, why, is_reached, is_locked }) => {
+                        is_any_locked |= is_locked;
                         is_any_reached |= is_reached;
                         // An attempt that the timeout has cut short is less informative than an earlier full one.
                         if left >= NEXT_MANAGER_AFTER || reasons[manager].is_none() {
@@ -272,7 +274,7 @@ impl Client {
             let until = if is_any_reached { deadline } else { deadline.min(started + self.unreachable_timeout.get()) };
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(self.unreachable(started.elapsed(), &reasons));
+                return Err(self.unreachable(started.elapsed(), &reasons, is_any_locked));
             }
             sleep(backoff.next_delay().min(left)).await;
         }
@@ -292,9 +294,11 @@ impl Client {
     {
         let started = Instant::now();
         let (manager, connected) = self.connect(at, left, attempts).await;
-        let channel = connected.map_err(|why| AttemptError::Retry { manager, why, is_reached: false })?;
+        let channel =
+            connected.map_err(|why| AttemptError::Retry { manager, why, is_reached: false, is_locked: false })?;
         let left = left.saturating_sub(started.elapsed());
         let outcome = timeout(left, call(channel, left)).await;
+        let is_locked = matches!(&outcome, Ok(Err(status)) if status.metadata().contains_key(goat_proto::LOCKED));
         let (why, is_reached) = match outcome {
             Ok(Ok(reply)) => {
                 self.preferred.set(manager);
@@ -310,7 +314,7 @@ impl Client {
         if let Some(channel) = self.channels.borrow_mut().get_mut(manager) {
             *channel = None;
         }
-        Err(AttemptError::Retry { manager, why, is_reached })
+        Err(AttemptError::Retry { manager, why, is_reached, is_locked })
     }
 
     async fn connect(&self, at: usize, left: Duration, attempts: &mut Attempts) -> (usize, Result<Channel, String>) {
@@ -325,13 +329,13 @@ impl Client {
         (manager, connected)
     }
 
-    fn unreachable(&self, after: Duration, reasons: &[Option<String>]) -> Failure {
+    fn unreachable(&self, after: Duration, reasons: &[Option<String>], is_any_locked: bool) -> Failure {
         let mut message = format!("no manager answered within {}", format_seconds(after));
         for (address, reason) in self.addresses.iter().zip(reasons) {
             let reason = reason.as_deref().unwrap_or("not connected before the timeout expired");
             let _ = write!(message, "\n  {address}: {reason}");
         }
-        let hint = if message.contains("the manager is locked") {
+        let hint = if is_any_locked {
             "`goatctl cluster unlock` unlocks the managers"
         } else {
             "check the addresses (-H or GOAT_ADDR) and whether a majority of the managers is running"

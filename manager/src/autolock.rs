@@ -30,7 +30,11 @@ impl UnlockKey {
             return Ok(None);
         }
         let known = self.0.lock().clone().filter(|key| unwrap_key(key, keys.generation, &keys.key).is_some());
-        known.map(Some).ok_or_else(|| Status::unavailable("the manager is locked; run `goatctl cluster unlock`"))
+        known.map(Some).ok_or_else(|| {
+            let mut status = Status::unavailable("the manager is locked; run `goatctl cluster unlock`");
+            status.metadata_mut().insert(goat_proto::LOCKED, tonic::metadata::MetadataValue::from_static("1"));
+            status
+        })
     }
 
     /// Whether this manager is locked.

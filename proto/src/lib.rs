@@ -58,6 +58,8 @@ pub const REMOVED: &str = "goat-removed";
 
 /// Metadata key of an error: the task's worker did not provide its output. Another manager would answer the same.
 pub const WORKER_AWAY: &str = "goat-worker-away";
+/// Metadata of an error: the manager is locked.
+pub const LOCKED: &str = "goat-locked";
 /// Metadata key of a manager's request: it passes on that of a client, which it has checked and recorded.
 pub const FORWARDED: &str = "goat-forwarded";
 /// Metadata key of an error: log index of the state that the error is based on.
