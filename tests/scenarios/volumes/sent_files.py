@@ -510,3 +510,25 @@ def test_a_reader_does_not_lose_the_inner_volume_of_a_profile_unasked(project: P
     project.write("public/index", "page")
     project.apply("--profile", "up")
     expect(project.refusal(), "/srv/uploads of app-web changes from the volume", "--force")
+
+
+def test_apply_names_a_file_that_it_sets_aside_although_the_first_writer_has_no_task(project: Project) -> None:
+    saves = "trap 'echo saved >>/conf/settings; exit' TERM; sleep 9999 & wait"
+    project.define(admin=service("./conf:/conf", deploy={"replicas": 0}), web=service("./conf:/conf", script=saves))
+    project.write("conf/settings", "1")
+    project.apply()
+    project.write("conf/settings", "2")
+    expect(project.apply(), "app-web had changed /conf/settings")
+
+
+def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: Project) -> None:
+    db = service("./data:/data")
+    project.define(db=db)
+    project.write("data/README", "one")
+    run("git", "init", "-q", project.directory.parent)
+    project.apply()
+    project.write("data/1.log", "local")
+    (project.directory.parent / ".git/config").write_text("[damaged")
+    for services in ({"admin": db, "db": db}, {"store": db}):
+        project.define(**services)
+        expect(project.refusal("--prune"), "data/1.log may be a file of a local run")

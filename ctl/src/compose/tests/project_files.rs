@@ -161,3 +161,9 @@ fn a_step_has_no_route() {
     let routes: Vec<_> = loaded(text).0.services.iter().map(|service| service.spec.routing.routes.len()).collect();
     assert_eq!(routes, [1, 0]);
 }
+
+#[test]
+fn the_steps_of_a_service_whose_profile_is_not_selected_are_not_pruned() {
+    let text = "name: s\nservices: {a: {image: 'a:1'}, b: {image: 'a:1', profiles: [x], pre_start: [{command: m}]}}";
+    assert_eq!(Vec::from_iter(loaded(text).0.inactive), ["s-b", "s-b-pre-start-1"]);
+}
