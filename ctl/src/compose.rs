@@ -106,7 +106,7 @@ pub struct Stack {
     pub name: String,
     pub rules: Rules,
     pub services: Vec<StackService>,
-    /// The names of the services whose profiles are not selected.
+    /// The names of the services whose profiles are not selected, and of their steps.
     pub inactive: BTreeSet<String>,
     pub files: Vec<StackFile>,
     /// The networks that its services use, except external ones.
@@ -217,8 +217,11 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     relations::check_routes(&services, &read);
     backups::warn_about_unread(root, &context.volumes.backups.borrow());
     relations::place_together(&mut read, &context);
-    let inactive =
-        inactive.iter().filter(|_| context.follows_compose()).map(|(key, _)| service_name(stack, key)).collect();
+    let inactive = inactive
+        .iter()
+        .filter(|_| context.follows_compose())
+        .flat_map(|(key, service)| hooks::names_with_steps(service_name(stack, key), service))
+        .collect();
     Some(Stack {
         name: stack.clone(),
         rules: target.rules,

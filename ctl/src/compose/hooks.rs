@@ -23,9 +23,21 @@ pub fn read<'a>(owner: &mut PartialService<'a>, context: &Context<'_>) -> Vec<Pa
     steps
 }
 
+/// Returns the names of a service and of its steps, without checking their keys.
+pub fn names_with_steps(owner: String, service: &Field<'_>) -> Vec<String> {
+    let steps = service.node.get("pre_start").into_iter().flat_map(|list| list.items());
+    let mut names: Vec<String> = (1..).zip(steps).map(|(number, _)| step_name(&owner, number)).collect();
+    names.push(owner);
+    names
+}
+
+fn step_name(owner: &str, number: u32) -> String {
+    super::service_name(owner, &format!("pre-start-{number}"))
+}
+
 fn template(owner: &v1::ServiceSpec, number: u32, stack: &str) -> v1::ServiceSpec {
     let mut container = owner.container.clone().unwrap_or_default();
-    let name = super::service_name(&owner.name, &format!("pre-start-{number}"));
+    let name = step_name(&owner.name, number);
     // Like any service, the step has its key as its only alias.
     let key = name.strip_prefix(&format!("{stack}-")).unwrap_or(&name);
     for network in container.networks.iter_mut().filter(|network| !network.aliases.is_empty()) {
