@@ -2,6 +2,7 @@
 //! state of the cluster, so that a repeated `apply` does not pass what the first one has left failed or unfinished.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use goat_core::model::RunState;
 use goat_proto::v1::Service;
@@ -264,19 +265,21 @@ async fn convergence_waits(
     let condition = |service: &&PlannedService| {
         let id = service.id();
         let now = current.services.iter().find(|now| now.id == id);
-        let version = match changed_at {
-            Some(_) => now.map_or(0, |now| now.version),
-            // Every revision after the plan counts: an earlier update may have been rolled back since then.
-            None => service.seen_version.0 + 1,
-        };
-        let kind = match service.effect {
-            Effect::Created => ChangeKind::Create,
-            Effect::Unchanged if now.is_some_and(has_unfinished_work) => ChangeKind::Run,
-            _ => ChangeKind::Update,
-        };
-        ConvergenceWait::new(&id, &service.name, Change { index, version, kind, monitor: flags.monitor })
+        ConvergenceWait::new(&id, &service.name, change_of(service, now, index, flags.monitor))
     };
     Ok((index, services.iter().map(condition).collect()))
+}
+
+/// Returns the change by which a service is judged.
+fn change_of(service: &PlannedService, now: Option<&Service>, index: u64, monitor: Duration) -> Change {
+    let kind = match service.effect {
+        // A service that was still being removed keeps its revisions, so the managers can roll it back.
+        Effect::Created if service.seen_version.0 == 0 => ChangeKind::Create,
+        Effect::Unchanged if now.is_some_and(has_unfinished_work) => ChangeKind::Run,
+        _ => ChangeKind::Update,
+    };
+    // Every revision after the plan counts: an update may have been rolled back since then.
+    Change { index, version: service.seen_version.0 + 1, kind, monitor }
 }
 
 /// Whether the service is a job without a schedule whose last run has begun and not completed.
@@ -338,4 +341,21 @@ async fn wait_for(
         context.out.line(format_args!("{name}  {result}"))?;
     }
     Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::{ServiceId, ServiceSpec, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_service_that_returns_during_its_removal_is_judged_by_every_later_revision() {
+        let mut service = PlannedService::creation(ServiceId::from_bits(1), ServiceSpec::default());
+        assert_eq!(change_of(&service, None, 8, Duration::ZERO).kind, ChangeKind::Create);
+        service.seen_version = Version(7);
+        let scaled = Service { version: 20, ..Service::default() };
+        let change = change_of(&service, Some(&scaled), 8, Duration::ZERO);
+        assert_eq!((change.kind, change.version), (ChangeKind::Update, 8));
+    }
 }
