@@ -78,7 +78,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
     check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;
     findings.report(args.force)?;
-    let sent = sent_files::SentFiles::plan(&context.client, &stack, args.dry_run).await?;
+    let sent = sent_files::SentFiles::plan(&context.client, &stack, &current, args.dry_run).await?;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut progress) = (args.wait.wait.quiet, Progress::default());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();

@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by_checkout};
-use goat_core::model::{FileKind, ServiceSpec};
+use goat_core::model::{FileKind, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
 use serde::Deserialize;
@@ -44,6 +44,23 @@ struct ListedAccess {
     mode: u32,
 }
 
+/// A service that merges an archive into a volume.
+struct Writer {
+    service: String,
+    archive: ServiceFile,
+}
+
+fn writers_of<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, volume: &str) -> Vec<Writer> {
+    let mut writers = Vec::new();
+    for spec in specs {
+        for mount in spec.mounts.iter().filter(|mount| mount.source == volume && mount.subpath.is_empty()) {
+            let archive = spec.files.iter().find(|file| file.is_archive && file.target == mount.target);
+            writers.extend(archive.map(|file| Writer { service: spec.name.clone(), archive: file.clone() }));
+        }
+    }
+    writers
+}
+
 impl List {
     async fn fetch(client: &Client, service: &str, target: &str) -> Option<Self> {
         let task = format!("{service}.1");
@@ -61,6 +78,16 @@ impl List {
         let mut hashes: BTreeMap<PathBuf, String> = serde_json::from_str(&text).ok()?;
         let details = hashes.remove(Path::new(SENT_FILES_LIST)).and_then(|text| serde_json::from_str(&text).ok());
         Some(Self { hashes, ..details.unwrap_or_default() })
+    }
+
+    /// Returns the list with the first writer that has a task. A job or a migration usually has none.
+    async fn fetch_any<'a>(client: &Client, writers: &'a [Writer]) -> Option<(Self, &'a Writer)> {
+        for writer in writers {
+            if let Some(list) = Self::fetch(client, &writer.service, &writer.archive.target).await {
+                return Some((list, writer));
+            }
+        }
+        None
     }
 
     fn warn_about_kept_since(&self, before: Option<&Self>, service: &str, target: &str) {
@@ -166,6 +193,8 @@ fn warn_about_idle_writers(stack: &Stack, directory: &SentDirectory) {
 /// The changes of one volume.
 struct Change {
     directory: SentDirectory,
+    /// The services that get this archive.
+    writers: Vec<Writer>,
     before: Option<List>,
     written: Vec<String>,
     /// The files that the project no longer has.
@@ -180,7 +209,12 @@ pub struct SentFiles {
 
 impl SentFiles {
     /// The stack must have the names of its versions. Fails if a directory in use would get new files that git may ignore.
-    pub async fn plan(client: &Client, stack: &Stack, is_dry_run: bool) -> Result<Self, Failure> {
+    pub async fn plan(
+        client: &Client,
+        stack: &Stack,
+        current: &[CurrentService],
+        is_dry_run: bool,
+    ) -> Result<Self, Failure> {
         let mut changes: Vec<Change> = Vec::new();
         for directory in &stack.sent_directories {
             let specs =
@@ -191,14 +225,14 @@ impl SentFiles {
                 continue;
             }
             warn_about_idle_writers(stack, directory);
-            let before = if directory.current.is_some() {
-                List::fetch(client, &directory.service, &directory.target).await
-            } else {
-                None
-            };
+            // The volume of a new or renamed service may be in use, too.
+            let present = writers_of(current.iter().filter(|now| !now.removed).map(|now| &now.spec), &directory.volume);
+            let before = List::fetch_any(client, &present).await.map(|(list, _)| list);
+            let has_archive = |writer: &Writer| next.is_some_and(|next| next.name == writer.archive.name);
+            let changes_live_files = !present.is_empty() && !present.iter().any(has_archive);
             let none = List::default();
             let list = before.as_ref().unwrap_or(&none);
-            if let Some(doubt) = directory.doubt.as_ref().filter(|_| directory.current.is_some())
+            if let Some(doubt) = directory.doubt.as_ref().filter(|_| changes_live_files)
                 && let Some((path, _)) =
                     directory.files.iter().find(|(path, it)| it.hash.is_some() && !list.hashes.contains_key(*path))
             {
@@ -213,7 +247,9 @@ impl SentFiles {
             let written = directory.files.iter().filter_map(|(path, file)| list.change(path, file)).collect();
             let removed = list.hashes.keys().filter(|path| !directory.files.contains_key(*path));
             let removed = removed.map(|path| path.display().to_string()).collect();
-            changes.push(Change { directory: directory.clone(), before, written, removed });
+            let mut writers = writers_of(stack.services.iter().map(|service| &service.spec), &directory.volume);
+            writers.retain(has_archive);
+            changes.push(Change { directory: directory.clone(), writers, before, written, removed });
         }
         Ok(Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } })
     }
@@ -226,7 +262,8 @@ impl SentFiles {
             format!("{}{more}", first.join(", ").replace(char::is_control, "?"))
         };
         let mut lines = Vec::new();
-        for Change { directory: SentDirectory { path, volume, current, .. }, before, written, removed } in &self.changes
+        for Change { directory: SentDirectory { path, volume, current, .. }, before, written, removed, .. } in
+            &self.changes
         {
             let condition = if current.is_some() && before.is_none() { ", where they have changed" } else { "" };
             if !written.is_empty() {
@@ -249,8 +286,8 @@ impl SentFiles {
 
     /// Warns about the files that a failed rollout has set aside. One of the `earlier` services may be all that runs.
     pub async fn report_after_failure(&self, client: &Client, earlier: &[CurrentService]) {
-        for Change { directory, before, .. } in &self.changes {
-            let mut places = vec![(&directory.service, &directory.target)];
+        for Change { directory, writers, before, .. } in &self.changes {
+            let mut places: Vec<_> = writers.iter().map(|it| (&it.service, &it.archive.target)).collect();
             for CurrentService { spec, .. } in earlier {
                 let mounts = spec.mounts.iter().filter(|mount| mount.source == directory.volume);
                 places.extend(mounts.map(|mount| (&spec.name, &mount.target)));
@@ -266,9 +303,9 @@ impl SentFiles {
 
     /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
     pub async fn report_conflicts(&self, client: &Client) {
-        for Change { directory, before, .. } in &self.changes {
-            let SentDirectory { service, target, .. } = directory;
-            let Some(after) = List::fetch(client, service, target).await else { continue };
+        for Change { directory, writers, before, .. } in &self.changes {
+            let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else { continue };
+            let target = &archive.target;
             after.warn_about_kept_since(before.as_ref(), service, target);
             for (path, _) in
                 directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))
