@@ -103,6 +103,27 @@ mod tests {
         check_unpacked(decoder).is_ok()
     }
 
+    fn packed(content: &str) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(content.as_bytes()).expect("it is in memory");
+        encoder.finish().expect("it is in memory")
+    }
+
+    #[tokio::test]
+    async fn a_cut_or_damaged_gzip_dump_has_failed() {
+        let whole = packed("INSERT INTO t VALUES(1);\n");
+        for length in 3..whole.len() {
+            assert!(!is_accepted(&whole[..length]).await, "{length}");
+            assert!(!is_accepted(&whole.repeat(2)[..whole.len() + length]).await, "{length}");
+        }
+        let mut damaged = whole.clone();
+        damaged[whole.len() - 8] ^= 1;
+        assert!(!is_accepted(&damaged).await);
+        let padded = [whole.clone(), vec![0; 512]].concat();
+        assert!(is_accepted(&whole.repeat(2)).await && is_accepted(&padded).await);
+        assert!(!is_accepted(&padded.repeat(2)).await, "gzip would ignore the second part");
+    }
+
     #[tokio::test]
     async fn gzip_hides_no_failure() {
         let rows = "INSERT INTO t VALUES(1);\n".repeat(5000);
@@ -112,9 +133,7 @@ mod tests {
             ("NOAUTH Authentication required.\n".to_owned(), false),
             (String::new(), false),
         ] {
-            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-            encoder.write_all(content.as_bytes()).expect("it is in memory");
-            assert_eq!(is_accepted(&encoder.finish().expect("it is in memory")).await, is_good);
+            assert_eq!(is_accepted(&packed(&content)).await, is_good);
         }
         assert!(is_accepted(rows.as_bytes()).await && is_accepted(b"row").await);
     }
