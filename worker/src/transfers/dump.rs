@@ -62,7 +62,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
 
 /// Judges the content of a compressed dump like a plain one.
 fn check_unpacked(decoder: gzip::Decoder) -> Result<(), Error> {
-    let Some(ends) = decoder.finish() else { return Ok(()) };
+    let Some(ends) = decoder.finish()? else { return Ok(()) };
     check_beginning(&ends.first)?;
     checked_end(&ends.last, false).map(|_| ())
 }
