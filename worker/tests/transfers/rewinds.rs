@@ -23,8 +23,13 @@ fn record_path(node: &Node) -> PathBuf {
 }
 
 fn run_phase(node: &Node, phase: &str) -> String {
+    run_order(node, phase, false)
+}
+
+fn run_order(node: &Node, phase: &str, is_confirmed: bool) -> String {
     let settings = Some(BackupSettings { method: "stop".into(), ..BackupSettings::default() });
-    let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
+    let backup =
+        BackupOrder { environment: node.store_environment(), settings, is_confirmed, ..BackupOrder::default() };
     let order = TransferOrder {
         id: ID.to_string(),
         phase: phase.into(),
@@ -62,6 +67,27 @@ fn a_disk_from_before_the_last_backup_is_not_saved_until_it_is_restored() {
             assert_eq!(run_phase(node, "preparing"), empty_start_text("db"));
         }
         fill(&scenario);
+        back_up(node);
+    }
+}
+
+#[test]
+fn a_load_that_only_the_node_remembers_stops_backups_until_a_restore_or_a_confirmation() {
+    for is_restored in [false, true] {
+        let scenario = Scenario::new(Kind::Restore, true);
+        let node = &scenario.target;
+        back_up(node);
+        fs::write(record_path(node).with_file_name("goat-incomplete"), "").expect("written");
+        for _ in 0..2 {
+            assert_eq!(run_phase(node, "preparing"), empty_start_text("db"));
+        }
+        if is_restored {
+            fill(&scenario);
+        } else {
+            // The managers and the node agree on the life.
+            node.runtime.volumes.lock().get_mut("db").expect("it exists").life = Some(LifeId::ADOPTED);
+            assert_eq!(run_order(node, "preparing", true), "");
+        }
         back_up(node);
     }
 }
