@@ -147,7 +147,11 @@ async fn open_store(
     }
     // Managers that know no lives would never learn of a new one.
     if life_of(order, name).is_some() {
+        rewinds::check_is_complete(job, name, origin).await?;
         rewinds::check(job, name, origin, &earlier).await?;
+    }
+    if origin.is_confirmed {
+        job.machine.set_incomplete(name, false).await;
     }
     check_store(job, restic, false).await
 }

@@ -93,6 +93,18 @@ impl Machine {
         }
     }
 
+    /// Records whether a load may have left only a part of a volume's data. The transfer goes on without that.
+    pub async fn set_incomplete(&self, name: &str, is_incomplete: bool) {
+        let recorded = match self.volumes().find_volume(name).await {
+            Ok(Some(volume)) => blocking(move || Ok(volume.set_incomplete(is_incomplete)?)).await,
+            Ok(None) => Ok(()),
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = recorded {
+            warn!(volume = name, error = error.text, "the state of a load could not be recorded on its node");
+        }
+    }
+
     async fn renew_copy(&self, name: &str) -> Result<(), Error> {
         let Some(volume) = self.volumes().find_volume(name).await? else { return Ok(()) };
         blocking(move || Ok(volume.renew_copy()?)).await

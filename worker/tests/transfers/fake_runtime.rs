@@ -35,7 +35,14 @@ impl FakeRuntime {
         let create = || {
             let dir = self.root.join("volumes").join(name).join("_data");
             fs::create_dir_all(&dir).expect("created");
-            LocalVolume { dir: Some(dir), labels, transfer, is_unmarked: false, life: None }
+            LocalVolume {
+                mount_point: Some(dir.clone()),
+                dir: Some(dir),
+                labels,
+                transfer,
+                is_unmarked: false,
+                life: None,
+            }
         };
         self.volumes.lock().entry(name.to_owned()).or_insert_with(create).clone()
     }

@@ -3,6 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `goat-copy.json` | the id of this copy and the number of its backups, which show that the disk has gone back |
+//! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
 use goat_core::model::{ClusterId, LifeId, NodeId, volume};
+use goat_system::atomic_file::{self, Durability};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -24,6 +26,7 @@ use crate::runtime::{Error, LocalVolume};
 use crate::task::StartRequest;
 
 const COPY_FILE: &str = "goat-copy.json";
+const INCOMPLETE_FILE: &str = "goat-incomplete";
 const LIFE_FILE: &str = "goat-life.json";
 const USE_FILE: &str = "goat-use.json";
 /// Each former id is a tag of every backup. A load uses up two.
@@ -45,8 +48,27 @@ impl CopyRecord {
     }
 }
 
-/// Access to the record of the copy. These functions block.
+/// Access to the records of the copy. These functions block.
 impl LocalVolume {
+    fn incomplete_path(&self) -> Option<PathBuf> {
+        self.mount_point.as_ref().map(|dir| dir.with_file_name(INCOMPLETE_FILE))
+    }
+
+    /// Whether a load may have left only a part of the data.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.incomplete_path().is_some_and(|path| path.exists())
+    }
+
+    /// The file is empty, so that it needs no block of a full disk.
+    pub(crate) fn set_incomplete(&self, is_incomplete: bool) -> Result<(), Error> {
+        let Some(path) = self.incomplete_path() else { return Ok(()) };
+        if is_incomplete {
+            atomic_file::replace(&path, b"", Durability::Machine).map_err(|error| Error::agent(error.to_string()))
+        } else {
+            durable::remove(&path).map_err(|error| Error::agent(error.to_string()))
+        }
+    }
+
     fn copy_path(&self) -> Option<PathBuf> {
         self.dir.as_ref().map(|dir| dir.with_file_name(COPY_FILE))
     }

@@ -1,4 +1,5 @@
-//! Notices that a volume has gone back to an older image of its disk, which has the same life.
+//! Notices that a volume has gone back to an older image of its disk, which has the same life, or that the managers have gone back
+//! to a time before a failed load.
 //!
 //! The record next to the volume goes back with the disk, and the tags in the store do not. A tag is made only from a record that is
 //! on the disk, so nothing else puts the store ahead. A missing record or tag proves nothing, and stops no backup.
@@ -32,8 +33,27 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
         return Ok(());
     };
     warn!(volume = name, backup = newer.id, "a volume is older than its backup, as on an older image of the disk");
+    begin_life(job, name, origin).await
+}
+
+/// Refuses to save the data of a load that has not succeeded without a user's word, whatever the managers know of it.
+pub(super) async fn check_is_complete(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<(), Error> {
+    let Some(volume) = job.machine.volumes().find_volume(name).await? else { return Ok(()) };
+    let is_life_known = volume.life == Some(origin.life);
+    if !blocking(move || Ok(volume.is_incomplete())).await? {
+        return Ok(());
+    }
+    // The managers have ignored the life of the load. They accept one that this backup begins.
+    if !is_life_known {
+        return begin_life(job, name, origin).await;
+    }
+    if origin.is_confirmed { Ok(()) } else { Err(Error::permanent(empty_start_text(name))) }
+}
+
+/// Begins a life, so that the present data displaces no earlier backup.
+async fn begin_life(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<(), Error> {
     // The record stays, so each backup ends here until the managers know the new life.
-    let begun = volumes.set_life(name, LifeId::beginning_with(job.id.bits(), name)).await;
+    let begun = job.machine.volumes().set_life(name, LifeId::beginning_with(job.id.bits(), name)).await;
     if !origin.is_confirmed {
         return Err(Error::permanent(empty_start_text(name)));
     }
