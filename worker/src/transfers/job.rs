@@ -11,6 +11,7 @@ use goat_core::model::{LifeId, PullPolicy, ServiceSpec, TransferId};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::{TransferOrder, TransferProgress, TransferReport};
 use goat_tls::Connector;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
@@ -48,6 +49,8 @@ pub(super) struct Machine {
     /// Takes the processes of restic that are interrupted.
     pub abandoned: mpsc::Sender<Abandoned>,
     abandoned_commands: mpsc::Sender<AttachedCommand>,
+    /// The output of `restic version` when a store was last opened.
+    pub restic_version: Mutex<Option<String>>,
 }
 
 impl Machine {
@@ -59,7 +62,14 @@ impl Machine {
         abandoned: mpsc::Sender<Abandoned>,
         abandoned_commands: mpsc::Sender<AttachedCommand>,
     ) -> Option<Self> {
-        runtime.volume_data().is_some().then_some(Self { runtime, identity, peers, abandoned, abandoned_commands })
+        runtime.volume_data().is_some().then_some(Self {
+            runtime,
+            identity,
+            peers,
+            abandoned,
+            abandoned_commands,
+            restic_version: Mutex::default(),
+        })
     }
 
     pub fn volumes(&self) -> &dyn VolumeData {

@@ -210,14 +210,24 @@ impl<'a> Restic<'a> {
         self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await.map(drop)
     }
 
+    async fn read_version(&self) -> Result<String, Error> {
+        let output = self.run(&["version"], OPEN_TIMEOUT).await?;
+        *self.machine.restic_version.lock() = Some(output.clone());
+        Ok(output)
+    }
+
     async fn check_installed_version(&self) -> Result<(), Error> {
-        let version = self.run(&["version"], OPEN_TIMEOUT).await?;
+        let version = self.read_version().await?;
         check_version(&version).map_err(|problem| Error::permanent(format!("{problem}; upgrade it on the node")))
     }
 
     /// Whether restic itself records the size of a backup.
     pub async fn records_sizes(&self) -> Result<bool, Error> {
-        let output = self.run(&["version"], OPEN_TIMEOUT).await?;
+        let known = self.machine.restic_version.lock().clone();
+        let output = match known {
+            Some(output) => output,
+            None => self.read_version().await?,
+        };
         Ok(output.split_whitespace().nth(1).and_then(parse_version).is_some_and(|found| found >= SIZES_VERSION))
     }
 
