@@ -7,7 +7,7 @@
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -153,6 +153,18 @@ pub(super) async fn inspect(runtime: &DockerRuntime, name: &str) -> Result<Optio
     call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(name)).await
 }
 
+/// Returns the local volumes of a task that exist.
+pub(super) async fn inspect_all(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<Volume>, Error> {
+    let mut names: BTreeSet<String> =
+        volume::local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
+    names.extend(request.volume_lives.keys().cloned());
+    let mut volumes = Vec::new();
+    for name in &names {
+        volumes.extend(inspect(runtime, name).await?);
+    }
+    Ok(volumes)
+}
+
 /// Returns the life that a transfer has given to a volume, or else the one with which it was created.
 pub(super) fn life_of(volume: &Volume) -> Option<LifeId> {
     let record: Option<LifeRecord> = read(volume, LIFE_FILE);
@@ -179,9 +191,9 @@ pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) 
 
 /// Gives a life to each volume that a person has created, if it is empty or takes the place of a marked one. It would otherwise pass
 /// for the data that its name has had before. So would a volume that is bound to an empty directory, even if GOAT has created it.
-pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest, volumes: &[Volume]) {
     for (name, life) in &request.volume_lives {
-        let Some(volume) = inspect(runtime, name).await? else {
+        let Some(volume) = volumes.iter().find(|volume| volume.name == *name).cloned() else {
             continue;
         };
         let Ok(life) = life.parse() else { continue };
@@ -205,7 +217,6 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest)
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }
     }
-    Ok(())
 }
 
 async fn write_use(runtime: &DockerRuntime, dir: &Path, record: UseRecord) -> Result<(), Error> {

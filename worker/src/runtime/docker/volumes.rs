@@ -131,8 +131,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
     check_devices(runtime, request).await?;
-    check_former_writers(runtime, request).await?;
-    volume_records::begin_lives(runtime, request).await
+    check_former_writers(runtime, request).await
 }
 
 /// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.

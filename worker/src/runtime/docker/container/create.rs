@@ -10,7 +10,7 @@ use super::{agent_mounts, followers, inspect, permit, ports, seeds, subpaths, vo
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
-use crate::runtime::docker::{DockerRuntime, container, networks, volumes};
+use crate::runtime::docker::{DockerRuntime, container, networks, volume_records, volumes};
 use crate::runtime::{CreateOutcome, Error};
 use crate::task::StartRequest;
 
@@ -18,10 +18,12 @@ use crate::task::StartRequest;
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
     let name = container::name(request);
     volumes::check(runtime, request).await?;
+    let existing = volume_records::inspect_all(runtime, request).await?;
+    volume_records::begin_lives(runtime, request, &existing).await;
     if request.is_trial() {
         ports::check_are_free(runtime, request).await?;
     }
-    let owners = volume_owners::read(runtime, request).await?;
+    let owners = volume_owners::read(existing).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let created = create_named(runtime, &name, request).await;

@@ -3,12 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::volume;
+use bollard::models::Volume;
 use tracing::warn;
 
-use crate::runtime::docker::DockerRuntime;
-use crate::runtime::{Error, VolumeData};
-use crate::task::StartRequest;
+use crate::runtime::Error;
+use crate::runtime::docker::volume_records::plain_dir;
 
 /// A user and a group.
 type Owner = (u32, u32);
@@ -18,19 +17,19 @@ fn owner_of(dir: &Path) -> Option<Owner> {
 }
 
 /// Returns the directories of a task's empty volumes that have another owner than a new volume.
-pub(super) async fn read(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<(PathBuf, Owner)>, Error> {
-    let names: Vec<String> = volume::local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
-    let mut owners = Vec::new();
-    for name in &names {
-        if let Some(dir) = runtime.find_volume(name).await?.and_then(|volume| volume.dir)
-            && dir.read_dir().is_ok_and(|mut entries| entries.next().is_none())
-            && let Some(owner) = owner_of(&dir)
-            && dir.parent().and_then(owner_of) != Some(owner)
-        {
-            owners.push((dir, owner));
-        }
+pub(super) async fn read(volumes: Vec<Volume>) -> Result<Vec<(PathBuf, Owner)>, Error> {
+    if volumes.is_empty() {
+        return Ok(Vec::new());
     }
-    Ok(owners)
+    let owners = move || volumes.iter().filter_map(owner_to_keep).collect::<Vec<_>>();
+    tokio::task::spawn_blocking(owners).await.map_err(|panic| Error::agent(panic.to_string()))
+}
+
+fn owner_to_keep(volume: &Volume) -> Option<(PathBuf, Owner)> {
+    let dir = plain_dir(volume)?;
+    let owner = owner_of(dir)?;
+    let is_empty = dir.read_dir().is_ok_and(|mut entries| entries.next().is_none());
+    (is_empty && dir.parent().and_then(owner_of) != Some(owner)).then(|| (dir.to_owned(), owner))
 }
 
 /// Undoes Docker's change of the owners. `user` is that of the task's spec.
