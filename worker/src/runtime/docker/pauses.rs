@@ -161,6 +161,19 @@ mod tests {
     }
 
     #[test]
+    fn a_frozen_group_is_thawed_when_its_freezer_is_dropped() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (file, frozen, thawed) in [("freezer.state", "FROZEN", "THAWED"), ("cgroup.freeze", "1", "0")] {
+            let path = dir.path().join(file);
+            let freezer = Freezer(Some(path.clone()));
+            freezer.set_frozen(true);
+            assert_eq!(std::fs::read_to_string(&path).expect("read"), frozen);
+            drop(freezer);
+            assert_eq!(std::fs::read_to_string(&path).expect("read"), thawed);
+        }
+    }
+
+    #[test]
     fn a_command_is_awaited_by_a_pause_or_refused() {
         let (mut pauses, task) = (Pauses::default(), TaskId::from_bits(1));
         let early = pauses.admit(task, "early").expect("admitted");
