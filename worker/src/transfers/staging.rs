@@ -205,6 +205,7 @@ impl Staged {
         // Tasks must not start before the exchange is on the disk, so this error is no reason to give up.
         let sync = move || Tree::open(&dir).and_then(|tree| tree.sync());
         blocking(move || sync().map_err(|error| Error::passing(error.to_string()))).await?;
+        job.machine.set_incomplete(name, false).await;
         log_step(job.id, "sync");
         Ok(())
     }
