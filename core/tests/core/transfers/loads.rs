@@ -1,19 +1,24 @@
 //! Other services wait for a load that they would spoil.
 
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{Mode, RestartCondition, ServiceSpec};
+use goat_core::model::{Mode, RestartCondition, ServiceId, ServiceSpec};
 use goat_core::state::command::Action;
+use goat_core::volumes::transfers::blocker;
 
 use super::backups::store;
 use super::{DB, SOURCE, TRANSFER, advance_to, report, running};
 use crate::support::{Leader, Registration, plain_spec, restarting};
 use crate::volumes::mounting;
 
-pub fn begin_load(leader: &mut Leader) {
+fn request_load(leader: &mut Leader) {
     leader.done(crate::files::create("password", 9));
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
     leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+}
+
+pub fn begin_load(leader: &mut Leader) {
+    request_load(leader);
     advance_to(leader, TransferPhase::Copying);
 }
 
@@ -63,4 +68,26 @@ fn an_update_does_not_time_out_while_its_step_waits_for_the_load() {
     leader.run_workers();
     leader.run_workers_after(7_200_000);
     assert_eq!(leader.state.current_update(web).map(|revision| revision.number), Some(2));
+}
+
+/// Starts a step that mounts the volume `data`, and a service that comes after it. Returns the step.
+pub fn start_step(leader: &mut Leader) -> ServiceId {
+    let step =
+        leader.start(2, restarting(RestartCondition::No, ServiceSpec { name: "step".into(), ..mounting("data", 1) }));
+    let mut web = plain_spec("web", 1);
+    web.placement.after.extend(["step".to_owned()]);
+    leader.start(3, web);
+    step
+}
+
+#[test]
+fn a_load_waits_for_a_step_that_runs() {
+    let mut leader = running(mounting("data", 1));
+    let step = start_step(&mut leader);
+    request_load(&mut leader);
+    let awaited = |leader: &Leader| blocker(&leader.state, leader.state.transfer(TRANSFER).expect("it has started"));
+    assert_eq!(awaited(&leader).as_deref(), Some("step to complete, since its restart policy is `no`"));
+    leader.update(step, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    leader.run_workers();
+    assert_eq!(awaited(&leader), None);
 }

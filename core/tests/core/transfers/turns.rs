@@ -5,10 +5,10 @@ use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retent
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, plan_report};
+use goat_core::volumes::transfers::{TransferReport, plan_report, transfers_of};
 
 use super::backups::store;
-use super::loads::begin_load;
+use super::loads::{begin_load, start_step};
 use super::{DB, SOURCE, TRANSFER, advance_to, report, running, with_logs};
 use crate::support::Leader;
 
@@ -18,22 +18,25 @@ fn dump() -> BackupMethod {
     BackupMethod::Dump { command: vec!["dump".into()], service: String::new() }
 }
 
+fn start_backup(leader: &mut Leader, id: TransferId, volume: &str, method: BackupMethod, place: &str) {
+    let settings = BackupSettings {
+        store: BackupStore { repository: place.into(), ..store() },
+        method,
+        schedule: None,
+        retention: Retention::default(),
+        stack: String::new(),
+        load_command: Vec::new(),
+    };
+    let work = TransferWork::Backup(Box::new(settings));
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![volume.into()], SOURCE, work)));
+}
+
 /// Returns a cluster in which the first backup is copying to /srv/a, and the second one is prepared.
 fn with_backups(first: BackupMethod, second: BackupMethod, second_store: &str) -> Leader {
     let mut leader = running(with_logs());
     leader.done(crate::files::create("password", 9));
-    for (id, volume, method, place) in [(TRANSFER, "data", first, "/srv/a"), (SECOND, "logs", second, second_store)] {
-        let settings = BackupSettings {
-            store: BackupStore { repository: place.into(), ..store() },
-            method,
-            schedule: None,
-            retention: Retention::default(),
-            stack: String::new(),
-            load_command: Vec::new(),
-        };
-        let work = TransferWork::Backup(Box::new(settings));
-        leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![volume.into()], SOURCE, work)));
-    }
+    start_backup(&mut leader, TRANSFER, "data", first, "/srv/a");
+    start_backup(&mut leader, SECOND, "logs", second, second_store);
     advance_to(&mut leader, TransferPhase::Copying);
     leader
 }
@@ -88,5 +91,24 @@ fn an_update_waits_for_a_load_beyond_its_deadline() {
 fn backups_to_two_spellings_of_one_store_take_turns() {
     for spelling in ["/srv/a/", "/srv//a", "/srv/./a"] {
         assert_eq!(next_step_of_second(&with_backups(dump(), dump(), spelling)), None, "{spelling}");
+    }
+}
+
+#[test]
+fn a_backup_that_waits_for_a_step_lets_others_use_a_store_that_exists() {
+    for has_store in [false, true] {
+        let mut leader = running(with_logs());
+        leader.done(crate::files::create("password", 9));
+        if has_store {
+            start_backup(&mut leader, TRANSFER, "logs", dump(), "/srv/a");
+            advance_to(&mut leader, TransferPhase::Done);
+        }
+        start_step(&mut leader);
+        start_backup(&mut leader, SECOND, "data", BackupMethod::Stop, "/srv/a");
+        let later = TransferId::from_bits(3);
+        start_backup(&mut leader, later, "logs", dump(), "/srv/a");
+        let ordered: Vec<_> = transfers_of(&leader.state, SOURCE).map(|row| row.id).collect();
+        assert_eq!(ordered, if has_store { vec![SECOND, later] } else { vec![SECOND] });
+        assert_eq!(next_step_of_second(&leader), None);
     }
 }
