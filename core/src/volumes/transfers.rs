@@ -376,14 +376,7 @@ pub fn transfers_of(state: &State, node: NodeId) -> impl Iterator<Item = &Transf
 
 /// Returns the task in which a dump is written or read. `None` if the transfer runs no command.
 pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'a Task, String>> {
-    let service = match &row.work {
-        TransferWork::Load { service, .. } => service,
-        TransferWork::Backup(settings) => match &settings.method {
-            BackupMethod::Dump { service, .. } => service,
-            BackupMethod::Stop | BackupMethod::Pause => return None,
-        },
-        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => return None,
-    };
+    let service = turns::command_service(row)?;
     let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
     let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready() && task.node == Some(row.node));
     let tasks: Vec<&Task> = ready.filter(|task| service.is_empty() || name_of(task) == service).collect();

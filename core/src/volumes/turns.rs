@@ -13,7 +13,7 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     if let Some(other) = state.active_transfers().find(|other| is_in_the_way(state, other, row)) {
         return Some(other.title());
     }
-    if !runs_command(row) {
+    if command_service(row).is_none() {
         return None;
     }
     // The transfer before it has ended, and its successors are still starting.
@@ -25,7 +25,7 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
 fn is_in_the_way(state: &State, other: &Transfer, row: &Transfer) -> bool {
     let has_tasks = matches!(other.phase, TransferPhase::Stopping | TransferPhase::Copying);
     let shares_node = other.nodes().any(|node| row.nodes().any(|own| own == node));
-    if !has_tasks || !shares_node || (runs_command(other) && runs_command(row)) {
+    if !has_tasks || !shares_node || (command_service(other).is_some() && command_service(row).is_some()) {
         return false;
     }
     !services_of(state, other).is_disjoint(&services_of(state, row))
@@ -36,10 +36,14 @@ fn services_of(state: &State, row: &Transfer) -> BTreeSet<ServiceId> {
     mounting.map(|service| service.id).chain(state.companions_of(row)).collect()
 }
 
-fn runs_command(row: &Transfer) -> bool {
+/// Returns the service that a dump or a load names, which may be empty. `None` if the transfer runs no command.
+pub(super) fn command_service(row: &Transfer) -> Option<&str> {
     match &row.work {
-        TransferWork::Load { .. } => true,
-        TransferWork::Backup(settings) => matches!(settings.method, BackupMethod::Dump { .. }),
-        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => false,
+        TransferWork::Load { service, .. } => Some(service),
+        TransferWork::Backup(settings) => match &settings.method {
+            BackupMethod::Dump { service, .. } => Some(service),
+            BackupMethod::Stop | BackupMethod::Pause => None,
+        },
+        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => None,
     }
 }

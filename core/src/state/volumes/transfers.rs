@@ -288,7 +288,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         backups::record_incomplete(apply, &row);
     }
     // The planner must place the tasks that have waited for the transfer, and continue the updates that have waited for a load.
-    if was_loading || (before.holds_tasks() && !row.holds_tasks()) {
+    if before.holds_tasks() && !row.holds_tasks() {
         let waiting = row.volumes.iter().flat_map(|name| apply.state.services_mounting(name));
         waiting.for_each(|service| apply.changes.add_service(service.id));
         let companions = apply.state.namespace_companions(&row.volumes, true);
