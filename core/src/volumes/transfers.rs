@@ -2,12 +2,12 @@
 //! do, and what follows from its report.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::node_data::unmounted_image_volumes;
 use super::turns;
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{BackupMethod, VolumeBackups};
+use crate::model::backup::{BackupMethod, VolumeBackups, place_of};
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
     with_warning,
@@ -337,9 +337,8 @@ pub fn endangered_image_volumes(state: &State, row: &Transfer) -> BTreeSet<Strin
 
 /// Returns a backup to the same store that comes first. restic needs a repository for itself while it deletes backups.
 fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> {
-    // As paths, two spellings of one store are equal also with repeated slashes or `/.`.
     let repository = |transfer: &Transfer| match &transfer.work {
-        TransferWork::Backup(settings) => Some(PathBuf::from(settings.store.place())),
+        TransferWork::Backup(settings) => Some(settings.store.place()),
         _ => None,
     };
     // A backup that is read loses its packs if they are rewritten. Those that finish later leave their old ones in place.
@@ -348,7 +347,7 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
             |other: &Transfer| other.phase == TransferPhase::Finishing && other.phase_since_ms <= row.started_at_ms;
         return state
             .active_transfers()
-            .find(|other| is_deleting(other) && repository(other).as_deref() == Some(Path::new(backup.store.place())));
+            .find(|other| is_deleting(other) && repository(other) == Some(backup.store.place()));
     }
     let own = repository(row)?;
     let place = |transfer: &Transfer| (transfer.phase == TransferPhase::Preparing, transfer.started_at_ms, transfer.id);
@@ -359,7 +358,7 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
 pub fn is_being_read(state: &State, repository: &str) -> bool {
     let reads = |row: &Transfer| {
         row.work.kind() != TransferKind::Backup
-            && row.work.store().is_some_and(|store| Path::new(store.place()) == Path::new(repository))
+            && row.work.store().is_some_and(|store| store.place() == place_of(repository))
     };
     state
         .active_transfers()

@@ -29,7 +29,12 @@ impl State {
 
     /// Returns the row of a volume's backups if it is about this store.
     pub fn backups_in(&self, volume: &str, store: &BackupStore) -> Option<&VolumeBackups> {
-        self.backups_of(volume).filter(|row| row.settings.store.place() == store.place())
+        self.backups_of(volume).filter(|row| self.is_same_store(&row.settings.store, store))
+    }
+
+    /// Managers of earlier formats take each spelling for another store.
+    fn is_same_store(&self, one: &BackupStore, other: &BackupStore) -> bool {
+        if self.format() >= LIVES_FORMAT { one.place() == other.place() } else { one.repository == other.repository }
     }
 
     /// Whether the volume in use is not the one that its backups have: it has started empty since, or is an earlier copy. Nothing
@@ -123,7 +128,7 @@ pub(in crate::state) fn set_backups(
             row.scheduled_until_ms = before.scheduled_until_ms;
         }
         // The last backup and the last failure say nothing about another repository.
-        if before.settings.store.place() == settings.store.place() {
+        if apply.state.is_same_store(&before.settings.store, &settings.store) {
             row.last = before.last.clone();
             row.life = before.life;
             row.saved_copy = before.saved_copy;
@@ -136,7 +141,7 @@ pub(in crate::state) fn set_backups(
         } else if let Some(life) = before.saved_life().filter(|_| apply.state.format() >= LIVES_FORMAT) {
             // Another store does not make the data right.
             row.former_store.get_or_insert_with(|| FormerStore {
-                place: before.settings.store.place().into(),
+                place: before.settings.store.place(),
                 life,
                 last: before.last.clone(),
                 saved_copy: before.saved_copy,
