@@ -261,15 +261,23 @@ pub fn blocker(state: &State, row: &Transfer) -> Option<String> {
     if row.phase != TransferPhase::Preparing {
         return None;
     }
-    let absent = row.nodes().filter_map(|id| state.node(id)).find(|node| node.state != NodeState::Ready);
-    let job = || affected_specs(state, row).map(|(_, spec)| spec).find(|spec| spec.job.is_some());
-    let one_off = || one_off_service(state, row);
-    absent
+    absent_node(state, row)
         .map(|node| format!("node {}", node.name))
         .or_else(|| earlier_backup(state, row).map(Transfer::title))
         .or_else(|| turns::blocker(state, row))
-        .or_else(|| job().map(|spec| format!("the job {}, which must not be interrupted", spec.name)))
-        .or_else(|| one_off().map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name)))
+        .or_else(|| unfinished_work(state, row))
+}
+
+fn absent_node<'a>(state: &'a State, row: &Transfer) -> Option<&'a Node> {
+    row.nodes().filter_map(|id| state.node(id)).find(|node| node.state != NodeState::Ready)
+}
+
+/// Returns the job, or the service that runs once, that a transfer waits for, as text.
+fn unfinished_work(state: &State, row: &Transfer) -> Option<String> {
+    if let Some((_, job)) = disturbed_specs(state, row).find(|(_, spec)| spec.job.is_some()) {
+        return Some(format!("the job {}, which must not be interrupted", job.name));
+    }
+    one_off_service(state, row).map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name))
 }
 
 /// Like [`blocker`], but also names the task that is being prepared or stopped.
@@ -291,20 +299,34 @@ fn affected_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item
     tasks.into_iter().filter_map(|task| Some((task, &**state.spec_of(task)?)))
 }
 
+/// Like [`affected_specs`], with the jobs and steps whose data a load would replace, unless its command is meant for them.
+fn disturbed_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a Task, &'a ServiceSpec)> {
+    let mut found: Vec<_> = affected_specs(state, row).collect();
+    if let TransferWork::Load { service, .. } = &row.work {
+        let tasks = state.tasks_mounting(&row.volumes).filter(|task| task.node == Some(row.node));
+        let specs = tasks.filter_map(|task| Some((task, &**state.spec_of(task)?)));
+        found.extend(specs.filter(|(_, spec)| spec.name != *service && (spec.job.is_some() || is_step(state, spec))));
+    }
+    found.into_iter()
+}
+
+fn is_step(state: &State, spec: &ServiceSpec) -> bool {
+    state.services().any(|other| other.spec.placement.after.contains(&spec.name))
+}
+
 /// Returns a service that runs once and has not completed, such as a migration. A stop would repeat it from its beginning.
 fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a ServiceSpec> {
     let is_one_off = |(task, spec): &(&Task, &ServiceSpec)| {
         if spec.restart.condition != RestartCondition::No || spec.job.is_some() || !task.is_wanted() {
             return false;
         }
-        let is_step = state.services().any(|other| other.spec.placement.after.contains(&spec.name));
         // A server may have this policy, too. It is checked, has a port, or has run for long.
         let is_server =
             spec.health.is_some() || spec.published_ports().next().is_some() || !spec.routing.routes.is_empty();
         let is_young = task.created_at_ms.saturating_add(ONE_OFF_WAIT_MS) > row.started_at_ms;
-        is_step || (spec.stack().is_some() && !is_server && is_young)
+        is_step(state, spec) || (spec.stack().is_some() && !is_server && is_young)
     };
-    affected_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
+    disturbed_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
 }
 
 /// Refuses to stop a task whose data would not survive that.
