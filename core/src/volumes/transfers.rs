@@ -7,7 +7,7 @@ use std::path::Path;
 use super::node_data::unmounted_image_volumes;
 use super::turns;
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{BackupMethod, VolumeBackups, place_of};
+use crate::model::backup::{BackupMethod, BackupStore, VolumeBackups, place_of};
 use crate::model::transfer::{
     MAX_ACTIVE_TRANSFERS, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress, TransferWork,
     with_warning,
@@ -373,7 +373,25 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
     }
     let own = repository(row)?;
     let place = |transfer: &Transfer| (transfer.phase == TransferPhase::Preparing, transfer.started_at_ms, transfer.id);
-    state.active_transfers().find(|other| repository(other).as_ref() == Some(&own) && place(other) < place(row))
+    // One that may wait for long lets later ones pass. Both then prepare at once, which would spoil a store that they create.
+    let lets_pass = |other: &Transfer| {
+        other.phase == TransferPhase::Preparing
+            && (absent_node(state, other).is_some() || unfinished_work(state, other).is_some())
+            && row.work.store().is_some_and(|store| !may_create(state, row, store))
+    };
+    state
+        .active_transfers()
+        .find(|other| place(other) < place(row) && repository(other).as_ref() == Some(&own) && !lets_pass(other))
+}
+
+/// Whether no backup is known in a store. One that has had backups and is empty now is on a server that is not mounted.
+pub fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
+    // Each node may have a directory of its own with that path.
+    let is_seen_here =
+        |volume: &str| !store.is_directory() || state.volumes().nodes_with(volume).any(|node| node == row.node);
+    !state.all_backups().any(|known| {
+        known.last.is_some() && known.settings.store.place() == store.place() && is_seen_here(&known.volume)
+    })
 }
 
 /// Whether a restore or a load reads a store now, so that no backup in it may be deleted.
