@@ -82,6 +82,8 @@ pub const EXPECTED: &[&str] = &[
     "volumes saved",
     "backups deleted",
     "small backups",
+    "dumps loaded",
+    "loads broken off",
     "owners updated next to a follower's volume",
     "tasks placed after their step",
     "tasks placed with sent files",

@@ -1,6 +1,6 @@
 //! Users who save, give up and restore volumes, in the runs that have any. They have their own random stream.
 
-use goat_core::codec::SAFETY_FORMAT;
+use goat_core::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferWork};
 use goat_core::model::{NodeId, NodeState, TransferId};
@@ -43,6 +43,20 @@ pub enum BackupRequest {
         choice: usize,
         worker: usize,
     },
+    /// This and the following are like the four above, with dumps.
+    Dump {
+        service: u64,
+        is_confirmed: bool,
+    },
+    Load {
+        service: u64,
+    },
+    DumpAny {
+        choice: usize,
+    },
+    LoadAny {
+        choice: usize,
+    },
 }
 
 fn store() -> BackupStore {
@@ -50,6 +64,16 @@ fn store() -> BackupStore {
 }
 
 impl BackupRequest {
+    fn with_dumps(self) -> Self {
+        match self {
+            Self::Save { service, is_confirmed, .. } => Self::Dump { service, is_confirmed },
+            Self::Restore { service, .. } => Self::Load { service },
+            Self::SaveAny { choice, .. } => Self::DumpAny { choice },
+            Self::RestoreAny { choice, .. } => Self::LoadAny { choice },
+            other => other,
+        }
+    }
+
     /// Returns `None` if a manager would refuse the request without a command.
     pub(crate) fn action(
         self,
@@ -67,26 +91,36 @@ impl BackupRequest {
             let prefix = format!("{}-", ServiceParameters::name(service));
             volumes.iter().find(|name| name.starts_with(&prefix))
         };
+        let saved = || volumes.iter().filter(|name| state.backups_of(name).is_some());
+        let files = |stops: bool| if stops { BackupMethod::Stop } else { BackupMethod::Pause };
+        let dump = || BackupMethod::Dump { command: vec!["dump".into()], service: String::new() };
         let change = match self {
             Self::CreatePassword => return Some(create_secret(PASSWORD.into())),
-            Self::Save { service, stops, is_confirmed } => save(state, id, of_service(service)?, stops, is_confirmed),
-            Self::SaveAny { choice, stops } => save(state, id, volumes.iter().cycle().nth(choice)?, stops, false),
+            Self::Save { service, stops, is_confirmed } => {
+                save(state, id, of_service(service)?, files(stops), is_confirmed)
+            }
+            Self::SaveAny { choice, stops } => {
+                save(state, id, volumes.iter().cycle().nth(choice)?, files(stops), false)
+            }
             Self::Restore { service, worker } => restore(state, id, of_service(service)?, node_of(worker)?),
             Self::RestoreAny { choice, worker } => {
-                let saved = || volumes.iter().filter(|name| state.backups_of(name).is_some());
                 let is_lost = |node| state.node(node).is_none_or(|node| node.state != NodeState::Ready);
                 let lost = saved().find(|name| state.volumes().nodes_with(name).any(is_lost));
                 restore(state, id, lost.or_else(|| saved().cycle().nth(choice))?, node_of(worker)?)
             }
+            Self::Dump { service, is_confirmed } => save(state, id, of_service(service)?, dump(), is_confirmed),
+            Self::DumpAny { choice } => save(state, id, volumes.iter().cycle().nth(choice)?, dump(), false),
+            Self::Load { service } => load(state, id, of_service(service)?),
+            Self::LoadAny { choice } => load(state, id, saved().cycle().nth(choice)?),
         };
         change.map(Action::ChangeTransfers)
     }
 }
 
-fn save(state: &State, id: TransferId, name: &str, stops: bool, is_confirmed: bool) -> Option<TransferChange> {
+fn save(state: &State, id: TransferId, name: &str, method: BackupMethod, is_confirmed: bool) -> Option<TransferChange> {
     let settings = BackupSettings {
         store: store(),
-        method: if stops { BackupMethod::Stop } else { BackupMethod::Pause },
+        method,
         schedule: None,
         retention: Retention { last: 1, ..Retention::default() },
         stack: String::new(),
@@ -106,6 +140,16 @@ fn restore(state: &State, id: TransferId, name: &str, node: NodeId) -> Option<Tr
     check_restore(state, &volumes, state.node(node)?).ok()?;
     let backup = BackupReference { store: store(), volume: name.into(), snapshot: String::new() };
     Some(TransferChange::start(id, volumes, node, TransferWork::Restore { backup, overwrites: true }))
+}
+
+fn load(state: &State, id: TransferId, name: &str) -> Option<TransferChange> {
+    // Earlier formats promise nothing about the backups after a failed load.
+    if state.format() < LIVES_FORMAT {
+        return None;
+    }
+    let backup = BackupReference { store: store(), volume: name.into(), snapshot: String::new() };
+    let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
+    Some(TransferChange::start(id, vec![name.into()], state.only_copy(name).ok()?.node, work))
 }
 
 pub(super) fn add_backups(parameters: &Parameters, actions: &mut Vec<ScheduledAction>) {
@@ -140,6 +184,14 @@ pub(super) fn add_backups(parameters: &Parameters, actions: &mut Vec<ScheduledAc
             BackupRequest::RestoreAny { choice, worker: random.index(parameters.workers) }
         };
         schedule(actions, random.between(3_000, parameters.heal_at_ms), ask(UserRequest::ChangeBackups(request)));
+    }
+    // A run has backups of one kind, since the checker compares their sizes.
+    if random.once_in(4) {
+        for scheduled in actions {
+            if let FaultAction::Ask { request: UserRequest::ChangeBackups(request), .. } = &mut scheduled.action {
+                *request = request.with_dumps();
+            }
+        }
     }
 }
 

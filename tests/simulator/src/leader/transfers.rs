@@ -1,13 +1,13 @@
-//! Moves, backups and restores of volumes. The workers' part takes no time, and its reports go straight to the leader.
+//! Moves, backups, restores and loads of volumes. The workers' part takes no time, and its reports go straight to the leader.
 
 use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::{BackupMethod, BackupSettings};
-use goat_core::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
-use goat_core::model::{LifeId, NodeId};
+use goat_core::model::transfer::{Transfer, TransferKind, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::{LifeId, NodeId, TaskId};
 use goat_core::scheduler::mix;
 use goat_core::state::command::Action;
 use goat_core::volumes::catalogue::{StoredBackup, Wanted};
-use goat_core::volumes::transfers::{TransferReport, plan_report, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, transfers_of};
 
 use crate::invariants;
 use crate::invariants::backups::{WHOLE_BYTES, WIPED_BYTES};
@@ -25,7 +25,7 @@ pub(super) fn follow_orders(world: &mut World, manager: usize, term: u64) {
         let mut progress = TransferProgress::default();
         let result = match &row.work {
             TransferWork::Backup(settings) => back_up(world, &row, settings),
-            TransferWork::Restore { .. } => restore(world, &row, &mut progress),
+            TransferWork::Restore { .. } | TransferWork::Load { .. } => restore(world, &row, &mut progress),
             _ => move_volumes(world, &row),
         };
         let Some(result) = result else { continue };
@@ -44,6 +44,11 @@ fn working_machine(world: &mut World, row: &Transfer) -> Option<usize> {
 
 fn is_written(world: &World, machine: usize, name: &String) -> bool {
     world.machines[machine].mounted_data().any(|(_, data)| data.stored.contains(name))
+}
+
+fn can_run_command(world: &World, row: &Transfer, machine: usize) -> bool {
+    let Some(Ok(task)) = command_task(world.committed_state(), row) else { return false };
+    world.machines[machine].mounted_data().any(|(id, data)| id == task.id && data.stored.contains(&row.volumes[0]))
 }
 
 /// Returns the life that the managers name for a volume; `None` if they know no lives.
@@ -65,7 +70,7 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
         time: "2027-01-01T00:00:00Z".into(),
         cluster: String::new(),
         life: life.unwrap_or(LifeId::ADOPTED),
-        is_dump: false,
+        is_dump: matches!(settings.method, BackupMethod::Dump { .. }),
         size_bytes: Some(if is_wiped { WIPED_BYTES } else { WHOLE_BYTES }),
         is_confirmed: row.is_confirmed || life.is_none(),
         is_extra: row.is_extra,
@@ -83,6 +88,9 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
             world.checker.store.catalogue(name).check_life(name, new.life)
         });
     }
+    if new.is_dump && !can_run_command(world, row, machine) {
+        return Some(Err("the task does not run".into()));
+    }
     if settings.method == BackupMethod::Stop && is_written(world, machine, name) {
         return None;
     }
@@ -97,13 +105,16 @@ fn restore(world: &mut World, row: &Transfer, progress: &mut TransferProgress) -
     let machine = working_machine(world, row)?;
     let name = &row.volumes[0];
     let saved_life = world.committed_state().backups_of(name).and_then(|known| known.saved_life());
-    let wanted =
-        Wanted { volume: name, id: "", cluster: "", life: saved_life.or(life_of(world, name)), is_dump: false };
+    let is_dump = row.work.kind() == TransferKind::Load;
+    let wanted = Wanted { volume: name, id: "", cluster: "", life: saved_life.or(life_of(world, name)), is_dump };
     let (life, origin) = match world.checker.store.download(row.id, wanted) {
         Ok(found) => found,
         Err(error) => return Some(Err(error)),
     };
     progress.life = Some(life);
+    if row.is_loading() {
+        return Some(load(world, row, machine, VolumeData { origin, label: Some(life) }));
+    }
     if row.phase == TransferPhase::Copying {
         if is_written(world, machine, name) {
             return None;
@@ -115,6 +126,20 @@ fn restore(world: &mut World, row: &Transfer, progress: &mut TransferProgress) -
         invariants::data::record_restore(world, name);
     }
     Some(Ok(()))
+}
+
+fn load(world: &mut World, row: &Transfer, machine: usize, dump: VolumeData) -> Result<(), String> {
+    if !can_run_command(world, row, machine) {
+        return Err("the task does not run".into());
+    }
+    // The id decides, since a real worker runs the command once, however often it must report the result.
+    let seed = mix(row.id.bits());
+    let breaks_off = seed.is_multiple_of(3);
+    // A part of a dump is data that no backup has.
+    let part = VolumeData { origin: TaskId::from_bits(seed), label: Some(row.new_life()) };
+    world.machines[machine].disk.data.insert(row.volumes[0].clone(), if breaks_off { part } else { dump });
+    world.coverage.count(if breaks_off { "loads broken off" } else { "dumps loaded" });
+    if breaks_off { Err("the load command has failed".into()) } else { Ok(()) }
 }
 
 fn move_volumes(world: &mut World, row: &Transfer) -> PhaseResult {
