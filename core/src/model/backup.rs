@@ -1,6 +1,6 @@
 //! Backups of volumes. restic has their data and their list; the state has their settings, and the result of the last one.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -141,8 +141,8 @@ impl BackupStore {
         self.repository.starts_with('/')
     }
 
-    /// Returns the repository in the spelling in which two of them are compared.
-    pub fn place(&self) -> &str {
+    /// Returns the repository in the spelling in which two of them are compared: without `/.`, and repeated or final slashes.
+    pub fn place(&self) -> String {
         place_of(&self.repository)
     }
 
@@ -159,8 +159,8 @@ impl BackupStore {
 }
 
 /// See [`BackupStore::place`].
-pub fn place_of(repository: &str) -> &str {
-    repository.trim_end_matches('/')
+pub fn place_of(repository: &str) -> String {
+    Path::new(repository).components().collect::<PathBuf>().to_string_lossy().into_owned()
 }
 
 impl BackupSettings {

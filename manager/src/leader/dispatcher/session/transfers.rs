@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
-use goat_core::model::backup::{BackupStore, VolumeBackups};
+use goat_core::model::backup::VolumeBackups;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::volume::may_be_named;
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
@@ -12,7 +12,8 @@ use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::spared_volumes;
 use goat_core::volumes::transfers::{
-    TransferReport, command_task, endangered_image_volumes, is_being_read, plan_report, slots_moving, transfers_of,
+    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report, slots_moving,
+    transfers_of,
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
@@ -115,16 +116,6 @@ fn is_life_recorded(state: &State, row: &Transfer) -> bool {
         TransferWork::Move { .. } | TransferWork::Import { .. } => None,
     };
     known.and_then(|known| known.life).is_some_and(|recorded| lives(state, row).any(|(_, life)| life == recorded))
-}
-
-/// Whether no backup is known in a store. One that has had backups and is empty now is on a server that is not mounted.
-fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
-    // Each node may have a directory of its own with that path.
-    let is_seen_here =
-        |volume: &str| !store.is_directory() || state.volumes().nodes_with(volume).any(|node| node == row.node);
-    !state.all_backups().any(|known| {
-        known.last.is_some() && known.settings.store.place() == store.place() && is_seen_here(&known.volume)
-    })
 }
 
 fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
