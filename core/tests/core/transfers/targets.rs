@@ -1,14 +1,15 @@
 //! The node that the leader chooses for a transfer: its services can run there, and it loses no data that nobody has named.
 
 use goat_core::model::backup::BackupMethod;
-use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::{Availability, Mode, Mount, NodeId, ServiceSpec, TransferId};
 use goat_core::state::command::Action;
+use goat_core::volumes::node_data::of_removal;
 use goat_core::volumes::targets::{plan_move, plan_replacement, restore_target, spared_volumes};
 use goat_core::volumes::transfers::MoveRequest;
 
 use super::backups::{follow_schedule, hourly, restore, scheduled, store, with_schedule};
-use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running, with_logs};
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running, start_move, with_logs};
 use crate::support::{Leader, Registration, on_node};
 use crate::volumes::mounting;
 
@@ -165,4 +166,113 @@ fn tasks_go_back_to_the_copy_that_they_have_left_last() {
     leader.done(Action::RemoveVolume { name: "data".into(), node: third });
     leader.run_workers();
     assert_eq!(leader.state.only_copy("data").map(|copy| copy.node), Ok(TARGET));
+}
+
+/// Returns a cluster in which the volumes of a service have moved to the second node.
+fn moved(spec: ServiceSpec) -> Leader {
+    let mut leader = scheduled(running(spec), BackupMethod::Pause);
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    leader.advance_clock(1);
+    leader
+}
+
+/// Runs a transfer on the second node. `earlier_bytes` above 0 makes a backup small.
+fn complete(leader: &mut Leader, name: &str, work: TransferWork, earlier_bytes: u64) {
+    let id = TransferId::from_bits(if matches!(work, TransferWork::Backup(_)) { 8 } else { 9 });
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![name.into()], TARGET, work)));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
+        let progress = TransferProgress { snapshot: "bbbbbbbb".into(), earlier_bytes, ..Default::default() };
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress }));
+        leader.run_workers();
+    }
+    assert_eq!(leader.state.transfer(id).map(|row| row.phase), Some(TransferPhase::Done));
+}
+
+fn moved_and_saved(earlier_bytes: u64) -> Leader {
+    let mut leader = moved(mounting("data", 1));
+    let settings = leader.state.backups_of("data").expect("it has a schedule").settings.clone();
+    complete(&mut leader, "data", TransferWork::Backup(settings.into()), earlier_bytes);
+    leader
+}
+
+fn reference(snapshot: &str) -> BackupReference {
+    BackupReference { store: store(), volume: "data".into(), snapshot: snapshot.into() }
+}
+
+fn is_set_aside(leader: &Leader) -> bool {
+    leader.state.volumes().get("data", SOURCE).expect("the move has left it").is_diverged
+}
+
+#[test]
+fn other_data_in_place_sets_aside_the_unsaved_copy_that_a_move_has_left() {
+    for work in [
+        TransferWork::Restore { backup: reference(""), overwrites: true },
+        TransferWork::Import { overwrites: true },
+        TransferWork::Load { backup: reference(""), command: vec!["load".into()], service: String::new() },
+    ] {
+        for (mut leader, is_unsaved) in [(moved(mounting("data", 1)), true), (moved_and_saved(0), false)] {
+            complete(&mut leader, "data", work.clone(), 0);
+            assert_eq!(is_set_aside(&leader), is_unsaved, "{work:?}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_that_is_small_or_passed_over_does_not_stand_for_an_earlier_copy() {
+    for (earlier_bytes, snapshot, is_kept) in [(0, "", false), (0, "bbbb", false), (0, "aaaa", true), (9, "bbbb", true)]
+    {
+        let work = TransferWork::Restore { backup: reference(snapshot), overwrites: true };
+        let mut leader = moved_and_saved(earlier_bytes);
+        lose(&mut leader, TARGET);
+        let plan = |to| plan_replacement(&leader.state, TRANSFER, "data".into(), to, work.clone());
+        assert_eq!(plan(None).err().map(|text| text.contains("may be newer")), is_kept.then_some(true));
+        assert!(plan(Some(SOURCE)).is_ok());
+
+        let mut leader = moved_and_saved(earlier_bytes);
+        complete(&mut leader, "data", work, 0);
+        assert_eq!(is_set_aside(&leader), is_kept);
+    }
+}
+
+#[test]
+fn the_refusal_of_a_move_names_each_copy_that_force_would_replace() {
+    let mut leader = moved(with_logs());
+    complete(&mut leader, "logs", TransferWork::Import { overwrites: true }, 0);
+    let request = MoveRequest { volumes: ["data".into()].into(), to: Some(SOURCE), overwrites: false, takes_all: true };
+    let unforced = plan_move(&leader.state, TransferId::from_bits(2), &request);
+    for plan in [unforced, forced_move(&leader, None)] {
+        let text = plan.expect_err("w1 has copies");
+        assert!(text.starts_with("w1 has an earlier copy of data, logs; its logs may have data"), "{text}");
+        assert!(text.ends_with("`--to w1 --force`"), "{text}");
+    }
+    assert!(forced_move(&leader, Some(SOURCE)).is_ok());
+}
+
+#[test]
+fn the_removal_of_a_node_needs_consent_if_its_earlier_copy_may_be_the_only_one() {
+    let needs_consent =
+        |leader: &Leader| of_removal(&leader.state, leader.state.node(SOURCE).expect("it is there")).loss.is_some();
+    let mut leader = moved(mounting("data", 1));
+    assert!(!needs_consent(&leader));
+    lose(&mut leader, TARGET);
+    assert!(needs_consent(&leader));
+
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(TARGET, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    assert!(needs_consent(&leader));
+    lose(&mut leader, SOURCE);
+    assert!(!needs_consent(&leader), "a dead machine is removed after the restore");
+}
+
+#[test]
+fn no_plain_volume_takes_the_place_of_a_device() {
+    let mut spec = mounting("data", 1);
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/data")];
+    spec.mounts[0].volume.get_or_insert_default().options =
+        options.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let leader = scheduled(running(spec), BackupMethod::Pause);
+    assert!(forced_restore(&leader, Some(TARGET)).is_err_and(|text| text.contains("from a device or a path")));
 }
