@@ -94,6 +94,9 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
         }
         let mut copies = volumes.iter().filter_map(|name| state.volumes().get(name, node.id));
         if let Some(copy) = copies.find(|copy| copy.has_own_data()) {
+            if volumes.len() > 1 {
+                return Err(state.earlier_copies_text(&volumes, node.id, &node.name));
+            }
             return Err(own_data_text(copy, "may have data that the volume lacks"));
         }
         unfit_reason(state, &volumes, node).map_or(Ok(()), Err)

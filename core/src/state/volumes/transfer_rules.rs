@@ -228,7 +228,7 @@ impl State {
                 TransferWork::Restore { .. } | TransferWork::Import { .. } => {
                     self.check_nothing_is_replaced(name, node, work)?
                 }
-                TransferWork::Move { from, overwrites } => self.check_move(name, *from, node, *overwrites)?,
+                TransferWork::Move { from, overwrites } => self.check_move(name, volumes, *from, node, *overwrites)?,
                 TransferWork::Backup(_) | TransferWork::Load { .. } => self.check_is_on(name, node)?,
             }
         }
@@ -275,13 +275,23 @@ impl State {
         }
     }
 
-    fn check_move(&self, name: &str, from: NodeId, to: NodeId, overwrites: bool) -> Result<(), Refusal> {
+    fn check_move(
+        &self,
+        name: &str,
+        all: &[String],
+        from: NodeId,
+        to: NodeId,
+        overwrites: bool,
+    ) -> Result<(), Refusal> {
         // The switch would take a move into a reader's copy for a restore in place, and leave the source in use.
         self.only_copy_with_readers(name)?;
         self.check_is_on(name, from)?;
         self.check_node(from, name)?;
         match self.volumes.get(name, to) {
             Some(row) if from == to => refuse(format!("the volume {name} is on {} already", row.node_name)),
+            Some(row) if !overwrites && all.len() > 1 && self.format() >= LIVES_FORMAT => {
+                refuse(self.earlier_copies_text(all, to, &row.node_name))
+            }
             Some(row @ Volume { node_name, .. })
                 if !overwrites && row.has_own_data() && self.format() >= LIVES_FORMAT =>
             {
@@ -296,6 +306,24 @@ impl State {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the refusal of a move of several volumes to a node with earlier copies. One `--force` replaces them all.
+    pub(crate) fn earlier_copies_text(&self, volumes: &[String], node: NodeId, on: &str) -> String {
+        let copies = || volumes.iter().filter_map(|name| self.volumes.get(name, node));
+        let all = text::list(copies().map(|copy| &copy.name));
+        let unsaved = text::list(copies().filter(|copy| copy.has_own_data()).map(|copy| &copy.name));
+        let advice = if unsaved.is_empty() {
+            format!("delete each with `goatctl volume rm NAME --node {on}`, or")
+        } else {
+            format!(
+                "its {unsaved} may have data that no other copy has; save each with \
+                 `goatctl volume export NAME NAME.tar --node {on}`, then"
+            )
+        };
+        format!(
+            "{on} has an earlier copy of {all}; {advice} replace all by repeating the move with `--to {on} --force`"
+        )
     }
 
     fn check_nothing_is_replaced(&self, name: &str, target: NodeId, work: &TransferWork) -> Result<(), Refusal> {
