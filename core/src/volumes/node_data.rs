@@ -76,9 +76,7 @@ pub fn of_removal(state: &State, node: &Node) -> DataAtStake {
     let mut volumes = Vec::new();
     let mut warnings: BTreeSet<String> = unfenced_tasks(state, node).collect();
     for row in state.volumes().of_node(node.id) {
-        // A copy that a move or a restore has left is no loss while the volume is in use elsewhere.
-        let is_superseded = row.left_at_ms > 0 && state.volumes().nodes_with(&row.name).next().is_some();
-        if is_superseded {
+        if is_superseded(state, node, row) {
             continue;
         }
         match split_path_record(&row.name) {
@@ -97,6 +95,20 @@ pub fn of_removal(state: &State, node: &Node) -> DataAtStake {
     DataAtStake { loss, warnings: limited(warnings) }
 }
 
+/// Whether a move or a restore has left this copy, and the cluster loses nothing with it.
+fn is_superseded(state: &State, node: &Node, copy: &Volume) -> bool {
+    // Nothing can be saved from a dead machine, whose removal follows the restore of its volumes.
+    let has_data_to_save = copy.is_diverged && node.state == NodeState::Ready;
+    if copy.left_at_ms == 0 || has_data_to_save {
+        return false;
+    }
+    let is_ready = |id| state.node(id).is_some_and(|home| home.state == NodeState::Ready);
+    match state.copy_of_writers(&copy.name) {
+        Some(home) => is_ready(home.node),
+        None => state.volumes().nodes_with(&copy.name).any(is_ready),
+    }
+}
+
 /// Returns a warning for each task that a silent node may still run, and that gets a rival after the node's removal.
 fn unfenced_tasks(state: &State, node: &Node) -> impl Iterator<Item = String> {
     let will_be_awaited = |task: &Task| {
@@ -113,6 +125,9 @@ fn unfenced_tasks(state: &State, node: &Node) -> impl Iterator<Item = String> {
 
 /// Returns the name of a volume with that of a service; `None` if only services that accept its loss mount it.
 fn describe(state: &State, row: &Volume) -> Option<String> {
+    if row.left_at_ms > 0 && state.volumes().nodes_with(&row.name).next().is_some() {
+        return Some(format!("{} (an earlier copy, which may have data that no other ready node has)", row.name));
+    }
     let specs = || state.services().map(|service| &*service.spec);
     let needs_it = |spec: &&ServiceSpec| volume::lasting_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
     let mounts_it = |spec: &ServiceSpec| volume::local_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
