@@ -268,6 +268,14 @@ impl TransferChange {
 }
 
 impl TransferWork {
+    /// Returns the backup that the work reads.
+    pub const fn wanted_backup(&self) -> Option<&BackupReference> {
+        match self {
+            Self::Restore { backup, .. } | Self::Load { backup, .. } => Some(backup),
+            Self::Move { .. } | Self::Backup(_) | Self::Import { .. } => None,
+        }
+    }
+
     pub const fn kind(&self) -> TransferKind {
         match self {
             Self::Move { .. } => TransferKind::Move,

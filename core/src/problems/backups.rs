@@ -61,7 +61,7 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     let needs_command =
         matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
     let latest = state.volumes().latest_spares(volume);
-    let newer = state.copies_newer_than_backup(volume).find(|spare| latest.contains(spare)).map(|spare| {
+    let newer = state.copies_newer_than_backup(volume, None).find(|spare| latest.contains(spare)).map(|spare| {
         format!(
             "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`",
             spare.node_name, copy.node_name

@@ -8,7 +8,7 @@ use super::transfers::{
     MoveRequest, binding_names, check_restore, check_target, ready_copy_of_writers, slots_mounting, volumes_to_move,
 };
 use crate::codec::LIVES_FORMAT;
-use crate::model::transfer::{Transfer, TransferChange, TransferWork};
+use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
 use crate::model::{Availability, Node, NodeId, NodeState, ServiceSpec, TransferId, Volume, text, volume};
 use crate::state::{State, allows_node};
 
@@ -136,7 +136,7 @@ pub fn plan_replacement(
             service.spec.name
         ));
     }
-    let node = to.map_or_else(|| restore_target(state, &name), Ok)?;
+    let node = to.map_or_else(|| restore_target(state, &name, work.wanted_backup()), Ok)?;
     if state.volumes().get(&name, node).is_some() {
         state.check_has_no_store(&name, work.store()).map_err(|refusal| refusal.to_string())?;
     }
@@ -150,7 +150,7 @@ pub fn plan_replacement(
 
 /// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
 /// if possible with their other volumes, and without an earlier copy.
-pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
+pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference>) -> Result<NodeId, String> {
     if let Some(home) = ready_copy_of_writers(state, name) {
         return Ok(home.node);
     }
@@ -172,7 +172,7 @@ pub fn restore_target(state: &State, name: &str) -> Result<NodeId, String> {
     });
 
     // `--force` is about the copy in use. Only `--to` names another one that may have unsaved data.
-    let newer = state.copies_newer_than_backup(name).map(|copy| (copy, "may be newer than the backup"));
+    let newer = state.copies_newer_than_backup(name, wanted).map(|copy| (copy, "may be newer than the backup"));
     let diverged =
         nodes.iter().filter_map(|node| state.volumes().get(name, node.id)).filter(|copy| copy.has_own_data());
     let kept: Vec<(&Volume, &str)> =

@@ -264,8 +264,8 @@ fn the_volumes_of_a_lost_task_are_restored_on_one_node() {
     let third = leader.register(Registration::current(3));
     leader.done(crate::files::create("password", 9));
     lose(&mut leader, SOURCE);
-    assert_eq!(restore_target(&leader.state, "logs"), Ok(TARGET));
+    assert_eq!(restore_target(&leader.state, "logs", None), Ok(TARGET));
     leader.done(backups::restore(third, true));
     advance_to(&mut leader, TransferPhase::Done);
-    assert_eq!(restore_target(&leader.state, "logs"), Ok(third));
+    assert_eq!(restore_target(&leader.state, "logs", None), Ok(third));
 }

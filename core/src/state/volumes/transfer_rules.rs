@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{empty_start_text, shrunk_text};
-use crate::model::transfer::{MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
+use crate::model::transfer::{BackupReference, MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
 use crate::model::{
     Driver, LifeId, Mount, NodeId, NodeState, RestartCondition, ServiceId, Task, TaskState, TransferId, Volume, text,
     volume,
@@ -186,12 +186,32 @@ impl State {
         }
     }
 
-    /// Returns the copies that moves and restores have left after the last backup. They may have data that the backup lacks.
-    pub fn copies_newer_than_backup(&self, name: &str) -> impl Iterator<Item = &Volume> {
+    /// Whether the last backup of a volume may lack the data of earlier copies: it is small, or a user has `wanted` another one.
+    pub(super) fn doubts_last_backup(&self, name: &str, wanted: Option<&BackupReference>) -> bool {
+        let is_last = |wanted: &BackupReference| {
+            let Some(last) = self.backups_in(name, &wanted.store).and_then(|row| row.last.as_ref()) else {
+                return false;
+            };
+            // Either id may be abbreviated.
+            wanted.volume == name
+                && (last.snapshot.starts_with(&wanted.snapshot) || wanted.snapshot.starts_with(&last.snapshot))
+        };
+        self.backups_of(name).is_some_and(|row| row.shrinkage().is_some()) || wanted.is_some_and(|it| !is_last(it))
+    }
+
+    /// Returns the copies that moves and restores have left, and that may have data which a backup lacks. `None` is the last one.
+    pub fn copies_newer_than_backup(
+        &self,
+        name: &str,
+        wanted: Option<&BackupReference>,
+    ) -> impl Iterator<Item = &Volume> {
         let saved_at_ms = self.backups_of(name).and_then(|row| row.last.as_ref()).map_or(0, |last| last.at_ms);
+        // The managers know the time of no other backup.
+        let is_in_doubt = self.doubts_last_backup(name, wanted);
         let is_ready = |row: &Volume| self.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
         self.volumes.copies(name.to_owned()).filter(move |row| {
-            row.is_spare && row.left_at_ms > saved_at_ms && is_ready(row) && !self.is_older_than_backup(row)
+            let is_later = row.left_at_ms > saved_at_ms && !self.is_older_than_backup(row);
+            row.is_spare && row.left_at_ms > 0 && is_ready(row) && (is_in_doubt || is_later)
         })
     }
 

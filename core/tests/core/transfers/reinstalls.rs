@@ -151,7 +151,7 @@ fn a_restore_fills_the_copy_of_a_reader_only_if_that_of_the_writer_is_lost() {
     };
     let mut leader = with_schedule(BackupMethod::Pause);
     start_global_reader(&mut leader);
-    assert_eq!(restore_target(&leader.state, "data"), Ok(SOURCE));
+    assert_eq!(restore_target(&leader.state, "data", None), Ok(SOURCE));
     assert!(check(&leader).is_err_and(|text| text.ends_with("`--to w1`")));
     lose(&mut leader, SOURCE);
     assert_eq!(check(&leader), Ok(()));

@@ -266,7 +266,7 @@ fn an_owner_stays_with_the_volume_of_its_follower() {
 fn an_owner_waits_for_the_lost_volume_of_its_follower_and_follows_its_restore() {
     let restored = |leader: &mut Leader| {
         leader.done(crate::files::create("password", 9));
-        assert_eq!(restore_target(&leader.state, "data"), Ok(TARGET));
+        assert_eq!(restore_target(&leader.state, "data", None), Ok(TARGET));
         leader.done(restore(TARGET, true));
         advance_to(leader, TransferPhase::Done);
     };

@@ -71,7 +71,7 @@ fn a_copy_that_a_restore_has_set_aside_is_replaced_only_by_name() {
         leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
     }
     lose(&mut leader, TARGET);
-    assert!(restore_target(&leader.state, "data").is_err_and(|text| text.contains("data that no backup has")));
+    assert!(restore_target(&leader.state, "data", None).is_err_and(|text| text.contains("data that no backup has")));
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_restore_does_not_choose_among_the_volumes_of_a_global_service() {
     let mut leader = running(ServiceSpec { mode: Mode::Global, ..mounting("data", 1) });
     leader.run_workers();
     lose(&mut leader, SOURCE);
-    assert!(restore_target(&leader.state, "data").is_err_and(|text| text.ends_with("with --to")));
+    assert!(restore_target(&leader.state, "data", None).is_err_and(|text| text.ends_with("with --to")));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn the_volume_of_a_service_without_tasks_goes_only_where_that_can_run() {
     assert_eq!(forced_move(&leader, None), Err("node w2 is drained".into()));
     let third = leader.register(Registration::current(3));
     lose(&mut leader, SOURCE);
-    assert_eq!(restore_target(&leader.state, "data"), Ok(third));
+    assert_eq!(restore_target(&leader.state, "data", None), Ok(third));
 }
 
 #[test]
