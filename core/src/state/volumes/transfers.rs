@@ -8,8 +8,8 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{CompletedBackup, VolumeBackups};
 use crate::model::text::truncated;
 use crate::model::transfer::{
-    KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase, TransferProgress,
-    TransferWork,
+    BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
+    TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
 use crate::model::{Cause, Desired, LifeId, NodeId, NodeState, Task, TransferId, Version, Volume};
@@ -174,18 +174,21 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
             row.volumes.iter().for_each(|name| switch_node(apply, name, row.node, false));
             TransferPhase::Done
         }
-        (TransferPhase::Copying, TransferWork::Restore { .. }) => {
+        (TransferPhase::Copying, TransferWork::Restore { backup, .. }) => {
+            set_aside_unsaved_copies(apply, &row.volumes[0], Some(backup));
             switch_node(apply, &row.volumes[0], row.node, true);
             continue_restored_life(apply, &row);
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Import { .. }) => {
             let name = &row.volumes[0];
+            set_aside_unsaved_copies(apply, name, None);
             switch_node(apply, name, row.node, true);
             set_life(apply, name, row.node, row.progress.life.unwrap_or(row.new_life()));
             TransferPhase::Done
         }
-        (TransferPhase::Copying, TransferWork::Load { .. }) => {
+        (TransferPhase::Copying, TransferWork::Load { backup, .. }) => {
+            set_aside_unsaved_copies(apply, &row.volumes[0], Some(backup));
             continue_restored_life(apply, &row);
             TransferPhase::Done
         }
@@ -217,6 +220,21 @@ fn set_life(apply: &mut Apply<'_>, name: &str, node: NodeId, life: LifeId) {
     }
 }
 
+/// Marks the spare copies that no backup stands for, as the volume gets other data. They may be the only ones with their last writes.
+fn set_aside_unsaved_copies(apply: &mut Apply<'_>, name: &str, wanted: Option<&BackupReference>) {
+    if apply.state.format() < LIVES_FORMAT {
+        return;
+    }
+    let is_in_doubt = apply.state.doubts_last_backup(name, wanted);
+    let is_unsaved = |row: &&Volume| {
+        row.is_spare && !row.is_made_for_reader() && (is_in_doubt || !apply.state.is_older_than_backup(row))
+    };
+    let unsaved: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(is_unsaved).cloned().collect();
+    for row in unsaved {
+        volumes::put(apply.state, apply.rows, Volume { is_diverged: true, ..row });
+    }
+}
+
 /// Makes a node's copy of a volume the one that tasks use. The others stay as spare ones. `has_other_data`: the copy was not made
 /// from them.
 fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: bool) {
@@ -227,17 +245,6 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     // A restore in place replaces only that node's files, so the copies of other nodes stay in use, unless they are lost.
     let in_place = used.iter().find(|row| row.node == node).cloned();
     let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
-    // A copy that a move has left after the last backup may be the only one within reach that has that data.
-    if is_diverged && in_place.is_none() {
-        let is_unsaved =
-            |row: &&Volume| row.is_spare && !row.is_made_for_reader() && !apply.state.is_older_than_backup(row);
-        let is_cut_off =
-            used.iter().all(|row| apply.state.node(row.node).is_none_or(|it| it.state != NodeState::Ready));
-        let unsaved: Vec<Volume> = apply.state.volumes.copies(name.to_owned()).filter(is_unsaved).cloned().collect();
-        for row in unsaved.into_iter().filter(|row| is_cut_off && row.node != node) {
-            volumes::put(apply.state, apply.rows, Volume { is_diverged: true, ..row });
-        }
-    }
     for row in used {
         if in_place.as_ref().is_none_or(|filled| replaces_lost_copy(apply.state, filled, &row)) {
             let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, is_diverged, ..row };
@@ -282,6 +289,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     // A load that breaks off leaves data that is neither the earlier one nor the backup's, and must displace no backup.
     let was_loading = before.phase == TransferPhase::Copying && before.work.kind() == TransferKind::Load;
     if was_loading && phase == TransferPhase::Failed && apply.state.format() >= LIVES_FORMAT {
+        set_aside_unsaved_copies(apply, &row.volumes[0], row.work.wanted_backup());
         set_life(apply, &row.volumes[0], row.node, row.new_life());
     }
     if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed {
@@ -400,6 +408,11 @@ pub(in crate::state) fn follow_lost_moves(apply: &mut Apply<'_>, restored: Versi
         // As a spare copy it makes the switch set all others aside, and take their age.
         volumes::put(apply.state, apply.rows, Volume { is_spare: true, ..copy.clone() });
         // The lost transfer may have been a restore.
+        let is_lost = |id| apply.state.node(id).is_none_or(|node| node.state != NodeState::Ready);
+        let is_cut_off = apply.state.volumes.nodes_with(&copy.name).all(is_lost);
+        if is_cut_off {
+            set_aside_unsaved_copies(apply, &copy.name, None);
+        }
         switch_node(apply, &copy.name, copy.node, true);
         // The lost transfer may have been the restore of another life. The labels of a copy that it has created name that.
         if let Some(life) = copy.life.filter(|_| copy.created_at_ms >= restored_at_ms) {
