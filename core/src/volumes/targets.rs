@@ -137,6 +137,10 @@ pub fn plan_replacement(
         ));
     }
     let node = to.map_or_else(|| restore_target(state, &name, work.wanted_backup()), Ok)?;
+    // In place, the worker sees whether the volume has a device. It may be older than that option of the mount.
+    if state.volumes().nodes_with(&name).all(|home| home != node) {
+        check_has_no_device(state, &name)?;
+    }
     if state.volumes().get(&name, node).is_some() {
         state.check_has_no_store(&name, work.store()).map_err(|refusal| refusal.to_string())?;
     }
@@ -146,6 +150,20 @@ pub fn plan_replacement(
         check_restore(state, &volumes, target)?;
     }
     Ok(start(state, id, volumes, node, work, to.is_some()))
+}
+
+/// Refuses to create a plain volume with which no task would start, since its mount names a device.
+fn check_has_no_device(state: &State, name: &str) -> Result<(), String> {
+    for service in state.services_mounting(name).filter(|service| !service.removed) {
+        let mut mounts = service.spec.mounts.iter().filter(|mount| volume::may_be_named(mount, &service.spec, name));
+        if mounts.any(|mount| mount.volume.as_ref().is_some_and(|it| it.options.contains_key("device"))) {
+            return Err(format!(
+                "{} mounts {name} from a device or a path, whose files GOAT does not replace; copy them in with `goatctl cp`",
+                service.spec.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,
