@@ -5,10 +5,11 @@ use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
 use goat_proto::v1::{
-    CancelTransferRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest, SlotStatus,
-    StopTaskRequest, Transfer, Volume,
+    CancelTransferRequest, GetNodeRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest,
+    SlotStatus, StopTaskRequest, Transfer, Volume,
 };
 use serde_json::json;
+use tonic::Code;
 
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
@@ -235,15 +236,12 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
             && is_target(&other.node)
             && names.iter().all(|name| other.volumes.contains(name))
     };
-    if let Some(running) = list(context).await?.into_iter().find(|other| is_active(other) && is_same(other)) {
-        return finish(context, running, &wait).await;
+    let transfers = list(context).await?;
+    if let Some(running) = transfers.iter().find(|other| is_active(other) && is_same(other)) {
+        return finish(context, running.clone(), &wait).await;
     }
     let volumes = context.client.list_volumes().await?;
-    let is_there = |name: &String| {
-        let mut used = volumes.iter().filter(|it| it.name == *name && !it.is_spare);
-        used.next().is_some_and(|it| [&it.node, &it.node_id].contains(&&node)) && used.next().is_none()
-    };
-    let left: Vec<String> = names.iter().filter(|name| !is_there(name)).cloned().collect();
+    let left: Vec<String> = names.iter().filter(|name| !stays_on(name, &node, &volumes, &transfers)).cloned().collect();
     if left.is_empty() {
         return crate::cmd::file::report(context, &names.join(", "), &format!("is on {node} already"));
     }
@@ -252,16 +250,44 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     finish(context, started, &wait).await
 }
 
-/// Moves all volumes that can move off a node. Ends with the first one that fails.
+/// Whether a node of the cluster has the only copy in use, and no transfer is taking the volume to another one.
+fn stays_on(name: &str, node: &str, volumes: &[Volume], transfers: &[Transfer]) -> bool {
+    let used: Vec<&Volume> = volumes.iter().filter(|it| it.name == name && !it.is_spare).collect();
+    let [copy] = used[..] else { return false };
+    let is_removed = copy.node_state.is_empty();
+    let is_leaving =
+        transfers.iter().any(|it| is_placing(it) && it.volumes.contains(&copy.name) && it.node != copy.node);
+    (copy.node == node || copy.node_id == node) && !is_removed && !is_leaving
+}
+
+/// Whether a transfer is in progress, and will leave its volumes on its node.
+fn is_placing(transfer: &Transfer) -> bool {
+    is_active(transfer)
+        && parse_enum::<TransferKind>("kind", &transfer.kind).is_ok_and(|kind| kind.properties().places_volumes)
+}
+
+/// Moves all volumes that can move off a node, also those that are on their way to it. Ends with the first one that fails.
 pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &ConvergeFlags) -> Result<(), Failure> {
+    // Transfers have only the names of nodes. The drain itself refuses a wrong reference.
+    let request = GetNodeRequest { read: None, reference: node.to_owned() };
+    let found =
+        context.client.unary_unless(&[Code::NotFound, Code::InvalidArgument], request, Control::get_node).await?;
+    let node_name = found.filter(|it| it.id == node).map_or_else(|| node.to_owned(), |it| it.name);
     loop {
+        // In this order, a volume that arrives in between is in one of the lists.
+        let arriving = list(context).await?.into_iter().find(|it| is_placing(it) && it.node == node_name);
         let volumes = context.client.list_volumes().await?;
         let mut here = volumes.iter().filter(|it| [&it.node, &it.node_id].iter().any(|name| *name == node));
-        let Some(volume) = here.find(|it| !it.is_spare && !it.is_per_node) else { return Ok(()) };
-        let running =
-            list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.contains(&volume.name));
+        let next = here.find(|it| !it.is_spare && !it.is_per_node).map(|it| it.name.clone());
+        let running = match &next {
+            Some(name) => {
+                list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.contains(name))
+            }
+            None if arriving.is_some() => arriving,
+            None => return Ok(()),
+        };
         let moved = async {
-            let request = MoveVolumesRequest { volumes: vec![volume.name.clone()], all: true, ..Default::default() };
+            let request = MoveVolumesRequest { volumes: Vec::from_iter(next), all: true, ..Default::default() };
             let started = if let Some(running) = running { running } else { start_move(context, request).await? };
             follow(context, started, flags).await
         };
@@ -322,6 +348,29 @@ mod tests {
     use goat_proto::v1::TransferProgress;
 
     use super::*;
+
+    #[test]
+    fn a_volume_that_is_leaving_or_on_a_removed_node_is_not_there_already() {
+        let stays = |node_state: &str, kind: &str, to: &str, phase: &str| {
+            let copy =
+                Volume { name: "data".into(), node: "w1".into(), node_state: node_state.into(), ..Default::default() };
+            let transfer = Transfer {
+                kind: kind.into(),
+                node: to.into(),
+                phase: phase.into(),
+                volumes: vec!["data".into()],
+                ..Default::default()
+            };
+            stays_on("data", "w1", &[copy], &[transfer])
+        };
+        for kind in ["move", "restore", "import"] {
+            assert!(!stays("ready", kind, "w3", "preparing"), "{kind}");
+            assert!(stays("ready", kind, "w3", "failed"), "{kind}");
+        }
+        assert!(stays("ready", "backup", "w1", "copying"));
+        assert!(stays("ready", "restore", "w1", "copying"));
+        assert!(!stays("", "move", "w1", "done"));
+    }
 
     #[test]
     fn each_kind_has_its_own_result_and_an_unknown_one_only_its_name() {
