@@ -307,7 +307,7 @@ impl Transfers {
         // Only a move has several volumes.
         let name = order.volumes.first().ok_or_else(unknown)?;
         match &order.work {
-            Some(Work::Receive(source)) => receiver.run(job, order, &source.sender_address, phase).await,
+            Some(Work::Receive(source)) => receiver.run(job, order, source, phase).await,
             Some(Work::Backup(backup)) => backup::run(job, order, backup, name, phase).await,
             Some(Work::Restore(restore)) => restore::run(job, order, restore, name, phase).await,
             Some(Work::Import(_)) => import::run(job, order, &self.uploads_of(job.id), name, phase).await,

@@ -3,7 +3,7 @@
 use goat_core::model::access::{Grant, HIDDEN};
 use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
 use goat_core::model::transfer::{
-    BackupReference, COMMAND_FAILURE, Transfer, TransferChange, TransferPhase, TransferWork,
+    BackupReference, COMMAND_FAILURE, Transfer, TransferChange, TransferPhase, TransferWork, with_warning,
 };
 use goat_core::model::validate::Invalid;
 use goat_core::model::validate::transfers::{
@@ -86,9 +86,10 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
     let mut progress = row.progress.clone();
     // A service without tasks has no say in the check of a named target.
     let has_placed = row.phase == TransferPhase::Done && row.work.kind().properties().places_volumes;
-    let target = state.node(row.node).filter(|_| has_placed && progress.warning.is_empty());
+    let target = state.node(row.node).filter(|_| has_placed);
     if let Some(reason) = target.and_then(|node| targets::unfit_reason(state, &row.volumes, node)) {
-        progress.warning = format!("{reason}, so tasks cannot start with the data until you change that");
+        let warning = format!("{reason}, so tasks cannot start with the data until you change that");
+        progress.warning = with_warning(&progress.warning, &warning);
     }
     v1::Transfer {
         id: row.id.to_string(),

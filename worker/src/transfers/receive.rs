@@ -1,11 +1,13 @@
 //! The receiving side of a move: passes next to the running tasks until little is left, then one without them, and the commit.
 
+mod left_backups;
+
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::volume_source_client::VolumeSourceClient;
-use goat_proto::v1::{FileParts, FileRange, ReadRequest, TransferOrder, TreeEntry, VolumeSelection};
+use goat_proto::v1::{FileParts, FileRange, ReadRequest, ReceiveOrder, TransferOrder, TreeEntry, VolumeSelection};
 use goat_tree_copy::{MAX_ENTRIES, Pass, Receiver, Tree, Writers};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -63,11 +65,12 @@ impl VolumeReceiver {
         &mut self,
         job: &Job<'_>,
         order: &TransferOrder,
-        address: &str,
+        source: &ReceiveOrder,
         phase: TransferPhase,
     ) -> Result<(), Error> {
-        let mut client = connect(job, address)?;
+        let mut client = connect(job, &source.sender_address)?;
         if phase == TransferPhase::Preparing {
+            left_backups::warn(job, &source.last_backups).await;
             self.prepare(job, order, &mut client).await
         } else {
             self.finish(job, order, &mut client).await

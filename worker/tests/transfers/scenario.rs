@@ -137,7 +137,8 @@ impl Scenario {
         };
         if self.kind == Kind::Move {
             sender.set_orders(orders(Work::Send(SendOrder::default())));
-            receiver.set_orders(orders(Work::Receive(ReceiveOrder { sender_address: address.into() })));
+            let source = ReceiveOrder { sender_address: address.into(), ..ReceiveOrder::default() };
+            receiver.set_orders(orders(Work::Receive(source)));
         } else {
             receiver.set_orders(orders(Work::Restore(self.restore_order())));
         }

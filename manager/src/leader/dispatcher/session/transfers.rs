@@ -118,6 +118,12 @@ fn is_life_recorded(state: &State, row: &Transfer) -> bool {
     known.and_then(|known| known.life).is_some_and(|recorded| lives(state, row).any(|(_, life)| life == recorded))
 }
 
+fn directory_backup(state: &State, volume: &str) -> Option<v1::DirectoryBackup> {
+    let known = state.backups_of(volume).filter(|known| known.settings.store.is_directory())?;
+    let snapshot = known.last.as_ref()?.snapshot.clone();
+    Some(v1::DirectoryBackup { volume: volume.into(), directory: known.settings.store.place(), snapshot })
+}
+
 fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
     known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect()
 }
@@ -198,7 +204,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
         TransferWork::Move { from, overwrites } => {
             order.overwrites = *overwrites;
             let sender_address = state.node(*from).map(|node| node.inventory.agent_address.clone()).unwrap_or_default();
-            Work::Receive(v1::ReceiveOrder { sender_address })
+            let last_backups = row.volumes.iter().filter_map(|name| directory_backup(&state, name)).collect();
+            Work::Receive(v1::ReceiveOrder { sender_address, last_backups })
         }
         TransferWork::Backup(settings) => {
             let known = state.backups_in(&row.volumes[0], &settings.store);
