@@ -2,6 +2,7 @@
 //!
 //! The agents' code for transfers is real, and so is the connection between them. Docker, restic and the leader are not.
 
+mod absent_store;
 mod crash;
 mod fake_runtime;
 mod node;
