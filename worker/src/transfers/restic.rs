@@ -194,11 +194,21 @@ impl<'a> Restic<'a> {
             listed = self.run_locking(&arguments, LIST_TIMEOUT) => listed,
             Err(error) = self.probe() => Err(error),
         };
+        let is_absent = |error: &Error| ABSENT.iter().any(|text| error.text.contains(text));
         match listed {
-            Err(error) if may_create && ABSENT.iter().any(|text| error.text.contains(text)) => {
+            Err(error) if may_create && is_absent(&error) => {
                 self.check_has_no_keys().await?;
                 self.run(&["init"], OPEN_TIMEOUT).await?;
                 Ok(Vec::new())
+            }
+            Err(error) if self.store().starts_with('/') && is_absent(&error) => {
+                self.check_has_no_keys().await?;
+                Err(Error::permanent(format!(
+                    "{}; the directory has had backups, so it is not created again; mount it, or copy it from the node that a \
+                     volume has left; if it is lost, run `goatctl volume backup NAME --forget` for each volume of this node \
+                     that used it, and set up its backups again",
+                    error.text
+                )))
             }
             listed => Snapshot::parse(&listed?),
         }
