@@ -13,9 +13,8 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     if let Some(other) = state.active_transfers().find(|other| is_in_the_way(state, other, row)) {
         return Some(other.title());
     }
-    if command_service(row).is_none() {
-        return None;
-    }
+    // Only a command needs a running task.
+    command_service(row)?;
     // The transfer before it has ended, and its successors are still starting.
     let mut tasks = state.tasks_mounting(&row.volumes);
     let starting = tasks.find(|task| task.cause == Cause::Transfer && task.is_wanted() && !task.is_ready())?;
