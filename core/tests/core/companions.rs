@@ -1,10 +1,12 @@
 //! Tasks whose start or node depends on another service.
 
+use goat_core::model::volume::FoundVolume;
 use goat_core::model::{NodeState, RestartCondition, ServiceSpec, TaskState};
 use goat_core::state::command::Action;
 
 use crate::images::with_current_nodes;
 use crate::support::{data_mount, plain_spec, restarting};
+use crate::transfers::{SOURCE, running};
 
 #[test]
 fn only_the_first_task_of_a_revision_waits_for_a_step() {
@@ -78,4 +80,23 @@ fn no_task_starts_on_an_empty_volume_before_its_repeated_step() {
     leader.report(leader.newest(step, 1).id, TaskState::Complete);
     leader.run_workers();
     assert_eq!(leader.state.running(db), 1);
+}
+
+#[test]
+fn an_owner_stays_with_the_path_of_its_follower_after_an_update_and_after_failures() {
+    let mut leader = running(plain_spec("vpn", 1));
+    let vpn = leader.state.service_by_name("vpn").expect("it runs").id;
+    let mut follower = ServiceSpec { mounts: vec![data_mount("/srv/app")], ..plain_spec("app", 1) };
+    follower.container.namespaces.insert("net".into(), "service:vpn".into());
+    leader.start(2, follower);
+    let found = vec![FoundVolume { name: "/srv/app:app".into(), ..Default::default() }];
+    leader.done(Action::ReportVolumes { node: SOURCE, found });
+    leader.update(vpn, |spec| spec.args = vec!["again".into()]);
+    leader.run_workers_for(120_000, 10_000);
+    assert_eq!(leader.newest(vpn, 1).node, Some(SOURCE));
+    for _ in 0..3 {
+        leader.fail(leader.newest(vpn, 1).id, "exit");
+        leader.run_workers_after(60_000);
+        assert_eq!(leader.newest(vpn, 1).node, Some(SOURCE));
+    }
 }

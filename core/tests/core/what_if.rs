@@ -2,6 +2,7 @@
 
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
+use goat_core::model::volume::FoundVolume;
 use goat_core::model::{
     ImageInfo, Inventory, Job, Mode, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec, TaskState,
     VolumeOptions,
@@ -10,8 +11,8 @@ use goat_core::state::command::Action;
 use goat_core::volumes::node_data::image_volume_warning;
 use goat_core::what_if::{Effect, FindingKind, Prediction, Predictor, Surroundings, losses_by_label, machines};
 
-use crate::support::{GIB, Leader, needing, on_node, restarting, roomy, sized, spec, tcp};
-use crate::transfers::{advance_to, backups};
+use crate::support::{GIB, Leader, W1, needing, on_node, restarting, roomy, sized, spec, tcp};
+use crate::transfers::{advance_to, backups, running};
 use crate::volumes::mounting;
 
 fn add_managers(leader: &mut Leader, count: u64) {
@@ -217,4 +218,24 @@ fn a_rebalance_keeps_the_volume_of_an_image_also_next_to_a_mounted_file() {
         spec.mounts[0].read_only = true;
         assert_eq!(goat_core::rebalance::plan(&declaring(spec, &paths).state).len(), moves, "{paths:?}");
     }
+}
+
+#[test]
+fn a_path_is_imported_on_the_node_of_its_task() {
+    let mut leader = declaring(mounting("/srv/db", 1), &[]);
+    let found = vec![FoundVolume { name: "/srv/db:db".into(), ..Default::default() }];
+    leader.done(Action::ReportVolumes { node: W1, found });
+    let findings = without(&leader, "w1").findings;
+    assert!(findings.iter().any(|it| it.remedy.contains("import VOLUME DIRECTORY --to w1 &&")), "{findings:?}");
+}
+
+#[test]
+fn the_data_of_a_follower_is_copied_before_a_remedy_replaces_its_owner() {
+    let mut leader = running(spec("app", 1));
+    for (number, mut follower, owner) in [(2, spec("proxy", 1), "app"), (3, mounting("", 1), "proxy")] {
+        follower.container.namespaces.insert("net".into(), format!("service:{owner}"));
+        leader.start(number, follower);
+    }
+    let findings = predictor(&leader).caveats();
+    assert!(findings[0].subject == "app" && findings[0].remedy.contains("cp 'db.1:/data'"), "{findings:?}");
 }

@@ -2,7 +2,8 @@
 
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
-use goat_core::model::{Availability, Mode, Mount, NodeId, ServiceSpec, TransferId};
+use goat_core::model::volume::FoundVolume;
+use goat_core::model::{Availability, Mode, Mount, NodeId, ServiceSpec, TransferId, VolumeOptions};
 use goat_core::state::command::Action;
 use goat_core::volumes::node_data::of_removal;
 use goat_core::volumes::targets::{plan_move, plan_replacement, restore_target, spared_volumes};
@@ -21,6 +22,10 @@ fn forced_move(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, St
 fn forced_restore(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     plan_replacement(&leader.state, TRANSFER, "data".into(), to, TransferWork::Restore { backup, overwrites: true })
+}
+
+fn forced_import(leader: &Leader, name: &str, to: NodeId) -> Result<TransferChange, String> {
+    plan_replacement(&leader.state, TRANSFER, name.into(), Some(to), TransferWork::Import { overwrites: true })
 }
 
 fn scaled_to_0(spec: ServiceSpec) -> Leader {
@@ -275,4 +280,30 @@ fn no_plain_volume_takes_the_place_of_a_device() {
         options.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     let leader = scheduled(running(spec), BackupMethod::Pause);
     assert!(forced_restore(&leader, Some(TARGET)).is_err_and(|text| text.contains("from a device or a path")));
+}
+
+#[test]
+fn a_volume_leaves_the_path_of_a_service_without_tasks_only_if_its_node_is_lost() {
+    let mut spec = with_logs();
+    spec.mounts[1].source = "/srv/logs".into();
+    let mut leader = scaled_to_0(spec);
+    assert!(forced_move(&leader, Some(TARGET)).is_ok());
+    let found = vec![FoundVolume { name: "/srv/logs:db".into(), ..Default::default() }];
+    leader.done(Action::ReportVolumes { node: SOURCE, found });
+    for result in [forced_move(&leader, Some(TARGET)), forced_import(&leader, "data", TARGET)] {
+        let text = result.expect_err("the path would stay");
+        assert!(text.starts_with("db has data in the path"), "{text}");
+    }
+    assert!(forced_import(&leader, "data", SOURCE).is_ok());
+    lose(&mut leader, SOURCE);
+    assert!(forced_import(&leader, "data", TARGET).is_ok());
+}
+
+#[test]
+fn no_import_fills_a_local_volume_for_a_slot_that_has_a_driver() {
+    let mut spec = mounting("data-{{.Task.Slot}}", 1);
+    spec.mounts[0].volume = Some(VolumeOptions { driver: "rclone".into(), ..Default::default() });
+    let leader = running(spec);
+    assert!(forced_import(&leader, "data-1", TARGET).is_err_and(|text| text.contains("with a driver")));
+    assert!(forced_import(&leader, "data-old", TARGET).is_ok());
 }
