@@ -278,12 +278,22 @@ impl<'a> Scheduler<'a> {
         self.candidates.examined.get()
     }
 
-    fn compare_all(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
-        let PlacementRequest { task, spec, failures, .. } = *request;
+    /// Returns the nodes that a task prefers for its data, the best first.
+    fn nodes_with_data(&self, task: &Task, spec: &ServiceSpec) -> Vec<NodeId> {
         let mut with_data = self.state.volumes().nodes_with_paths(self.state, task, spec);
         // Also a task that may start with empty volumes prefers its data.
         let mut kept = volume::local_mounts(spec).chain(volume::path_mounts(spec).filter(|mount| !mount.is_shared));
         with_data.extend(kept.next().and_then(|_| earlier_nodes(self.state, task).next()));
+        with_data
+    }
+
+    fn compare_all(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
+        let PlacementRequest { task, spec, failures, .. } = *request;
+        let mut with_data = self.nodes_with_data(task, spec);
+        with_data.extend(request.followers.iter().flat_map(|it| self.nodes_with_data(it.task, it.spec)));
+        // A follower that fails without its path does not bring its owner back, so the owner stays also after failures.
+        let has_follower_path = |node: &NodeId| request.followers.iter().any(|it| it.has_path_on(self.state, *node));
+        let follower_home = with_data.first().copied().filter(has_follower_path);
         for name in &spec.placement.near_volumes {
             with_data.extend(self.state.volumes().nodes_with(name));
             with_data.extend(self.new_volumes.get(name).into_iter().flat_map(|home| &home.nodes));
@@ -299,6 +309,7 @@ impl<'a> Scheduler<'a> {
             let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
             let avoided = (
                 companions::stranded(request.followers, candidate, task.reservations).count(),
+                follower_home.is_some_and(|home| home != node.id),
                 failures.weights.get(&node.id).copied().unwrap_or(0),
                 cannot_pull,
                 with_data.iter().position(|id| *id == node.id).unwrap_or(usize::MAX),

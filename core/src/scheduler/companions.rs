@@ -47,12 +47,23 @@ pub(super) fn has_owners(state: &State, candidate: &Candidate<'_>, spec: &Servic
 /// A task that can only run where the task that is being placed does, since it joins a namespace of its only replica.
 #[derive(Debug)]
 pub struct Follower<'a> {
+    pub task: &'a Task,
     pub spec: &'a ServiceSpec,
     homes: Vec<VolumeHome>,
     /// The node on which it has its reservations now.
     node: Option<NodeId>,
     /// Whether it serves next to the task that is being replaced, so that a node without room for it is no choice.
     pub must_fit: bool,
+}
+
+impl Follower<'_> {
+    /// Whether a node has reported data in its paths, and the spec does not say that other nodes have them, too.
+    pub(super) fn has_path_on(&self, state: &State, node: NodeId) -> bool {
+        volume::path_mounts(self.spec).filter(|mount| !mount.is_shared).any(|mount| {
+            let path = volume::name_of(mount, self.spec, self.task, None);
+            state.volumes().get(&volume::path_record(&path, &self.spec.name), node).is_some()
+        })
+    }
 }
 
 /// Returns the tasks that have to come along to the node of this one.
@@ -69,9 +80,10 @@ pub(super) fn followers<'a>(
     let replaced = state.predecessor_of(task).filter(|_| task.cause != Cause::Drain);
     let services = state.followers_of(&spec.name).filter(|service| service.spec.mode != Mode::Global);
     let tasks = services.flat_map(|it| state.slots(it.id).filter_map(|(slot, _)| state.incumbent(it.id, slot)));
-    let follower = |other: &Task| {
+    let follower = |other: &'a Task| {
         let spec = &**state.spec_of(other)?;
         Some(Follower {
+            task: other,
             spec,
             homes: homes_of(other, spec),
             node: other.node.filter(|_| other.holds_resources()),
