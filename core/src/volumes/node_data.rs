@@ -1,4 +1,4 @@
-//! Names the data that the drain or the removal of a node puts at stake.
+//! Names the data that a transfer, or the drain or the removal of a node, puts at stake.
 
 use std::collections::BTreeSet;
 
@@ -192,4 +192,47 @@ pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> 
         service.spec.name,
         volume::way_to_start_empty(&service.spec)
     ))
+}
+
+/// Returns the slots whose data a service may have, also while it has no tasks.
+pub(super) fn possible_slots(state: &State, service: &Service) -> BTreeSet<u32> {
+    (1..=volume::MAX_PER_SERVICE as u32).chain(state.slots(service.id).map(|(slot, _)| slot)).collect()
+}
+
+/// Refuses to take a volume away from the paths of slots that have no task on a node now. The paths of a lost node do not
+/// count, since they must not prevent a restore.
+pub(super) fn check_idle_paths(state: &State, name: &str, to: &Node) -> Result<(), String> {
+    let mut homes: Vec<_> = state.volumes().nodes_with(name).collect();
+    if homes.contains(&to.id) {
+        return Ok(());
+    }
+    homes.retain(|id| state.node(*id).is_some_and(|home| home.state == NodeState::Ready));
+    let companions = state.namespace_companions(&[name.to_owned()], true);
+    let services = state.services_mounting(name).chain(companions.iter().filter_map(|id| state.service(*id)));
+    for service in services.filter(|service| !service.removed) {
+        let spec = &*service.spec;
+        for slot in possible_slots(state, service) {
+            let source = |mount| volume::name_in_slot(mount, spec, service.id, slot);
+            let follows = companions.contains(&service.id) || volume::binding_mounts(spec).any(|it| source(it) == name);
+            let is_placed = state.incumbent(service.id, slot).is_some_and(Task::holds_resources);
+            if !follows || is_placed {
+                continue;
+            }
+            for mount in volume::path_mounts(spec).filter(|mount| !mount.is_shared) {
+                let record = volume::path_record(&source(mount), &spec.name);
+                let has_data = |node| state.volumes().get(&record, node).is_some();
+                if !has_data(to.id) && homes.iter().copied().any(has_data) {
+                    return Err(left_path_text(&spec.name, &mount.source, to));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn left_path_text(service: &str, path: &str, to: &Node) -> String {
+    format!(
+        "{service} has data in the path {path:?}, which does not move; if {} has it too, mount it with consistency=shared",
+        to.name
+    )
 }

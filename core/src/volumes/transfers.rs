@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::node_data::unmounted_image_volumes;
+use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::turns;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupMethod, BackupStore, VolumeBackups, place_of};
@@ -151,6 +151,7 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
     if let Some((service, other)) = companion(state, volumes, Some(node.id)) {
         return Err(format!("{service} also mounts {other}, which is not on {}", node.name));
     }
+    volumes.iter().try_for_each(|name| check_idle_paths(state, name, node))?;
     let mut slots = slots_moving(state, volumes);
     slots.retain(|(task, _)| {
         !(task.holds_resources() && task.node == Some(node.id)) && task.state != TaskState::Complete
@@ -165,10 +166,7 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
         let is_left =
             |mount: &&Mount| task.node.is_some_and(|own| has_path_on(mount, own)) && !has_path_on(mount, node.id);
         if let Some(mount) = volume::path_mounts(spec).filter(|mount| !mount.is_shared).find(is_left) {
-            return Err(format!(
-                "{name} has data in the path {:?}, which does not move; if {} has it too, mount it with consistency=shared",
-                mount.source, node.name
-            ));
+            return Err(left_path_text(name, &mount.source, node));
         }
         if let Some(mount) = volume::anonymous_data(spec).next().filter(|_| task.holds_resources()) {
             return Err(format!(
