@@ -4,13 +4,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use super::node_data::possible_slots;
 use super::transfers::{
     MoveRequest, binding_names, check_restore, check_target, ready_copy_of_writers, slots_mounting, volumes_to_move,
 };
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
-use crate::model::{Availability, Node, NodeId, NodeState, ServiceSpec, TransferId, Volume, text, volume};
-use crate::state::{State, allows_node};
+use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text, volume};
+use crate::state::{Service, State, allows_node};
 
 /// Nodes that are tried for a transfer without a target, the best first.
 const MAX_TRIED_TARGETS: usize = 32;
@@ -127,10 +128,7 @@ pub fn plan_replacement(
     work: TransferWork,
 ) -> Result<TransferChange, String> {
     // The files would go into a local volume of that name, on a node that has not mounted it yet.
-    let is_on_server = |spec: &ServiceSpec| {
-        spec.mounts.iter().any(|mount| mount.source == name && !volume::local_mounts(spec).any(|local| local == mount))
-    };
-    if let Some(service) = state.services_mounting(&name).find(|service| is_on_server(&service.spec)) {
+    if let Some(service) = state.services_mounting(&name).find(|service| mounts_from_server(state, service, &name)) {
         return Err(format!(
             "{} mounts {name} from a server or with a driver, whose files GOAT does not replace; copy them in with `goatctl cp`",
             service.spec.name
@@ -150,6 +148,19 @@ pub fn plan_replacement(
         check_restore(state, &volumes, target)?;
     }
     Ok(start(state, id, volumes, node, work, to.is_some()))
+}
+
+/// Whether a service has a volume of this name that is not local. `data-{{.Task.Slot}}` does not stand for `data-old`.
+fn mounts_from_server(state: &State, service: &Service, name: &str) -> bool {
+    let spec = &*service.spec;
+    let slots = possible_slots(state, service);
+    let lasting = spec.mounts.iter().filter(|mount| !volume::is_of_one_task(mount));
+    lasting.filter(|mount| volume::local_mounts(spec).all(|local| local != *mount)).any(|mount| {
+        if volume::is_of_one_node(mount) {
+            return state.nodes().any(|node| volume::may_be_named_on(mount, spec, name, Some(node)));
+        }
+        slots.iter().any(|slot| volume::name_in_slot(mount, spec, service.id, *slot) == name)
+    })
 }
 
 /// Refuses to create a plain volume with which no task would start, since its mount names a device.
