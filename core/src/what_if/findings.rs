@@ -133,7 +133,7 @@ impl Search<'_> {
                 format!("goatctl image push {}", spec.image).into()
             }
             _ if volume::path_mounts(spec).next().is_some() && !effect.reason.starts_with(NO_NODE_FITS) => {
-                keeping_data(remedies::path_to_volume(spec))
+                keeping_data(remedies::path_to_volume(self.state, effect.id, spec))
             }
             _ => ADD_MACHINE.into(),
         }
@@ -158,8 +158,8 @@ impl Search<'_> {
         if let Some((path, service)) = split_path_record(&row.name) {
             let has_copy = self.nodes_left().any(|node| self.state.volumes().get(&row.name, node.id).is_some());
             let owner = self.state.service_by_name(service).filter(|_| !has_copy)?;
-            let remedy =
-                remedies::keeping_data(self.state, owner.id, &owner.spec, remedies::path_to_volume(&owner.spec));
+            let usual = remedies::path_to_volume(self.state, owner.id, &owner.spec);
+            let remedy = remedies::keeping_data(self.state, owner.id, &owner.spec, usual);
             let text = format!("the data of {service} in {path:?} was seen only on {on}");
             return Some(Finding::new(FindingKind::Volume, path, text, remedy));
         }

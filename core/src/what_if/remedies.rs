@@ -125,19 +125,29 @@ pub(super) fn publish_on_all_nodes(id: ServiceId, spec: &ServiceSpec, port: Port
 
 /// The service stops first: the copy of a directory that is being written is torn, and lacks the last writes. Pasted with its
 /// placeholders, the line would only stop the service, so it is a comment.
-pub(super) fn path_to_volume(spec: &ServiceSpec) -> Remedy {
+pub(super) fn path_to_volume(state: &State, id: ServiceId, spec: &ServiceSpec) -> Remedy {
     let name = &spec.name;
     let Mode::Replicated { replicas } = spec.mode else { return data_on_each_node(name) };
     if !volume::path_mounts(spec).all(|mount| volume::has_one_writer(mount, spec)) {
         return format!("# no remedy: the replicas of {name} use one path, and would all write one volume").into();
     }
+    // The service may have other data on its node, or a constraint for it.
+    let (_, node) = slot_and_node(state, id, replicas);
     let (repeated, one, each) =
         if replicas > 1 { (", and an import for each SLOT", OF_ONE_SLOT, OF_EACH_SLOT) } else { ("", "", "") };
     Remedy::from(format!(
-        "# with your names{repeated}: goatctl service scale {name} 0 && goatctl volume import VOLUME{one} DIRECTORY && \
+        "# with your names{repeated}: goatctl service scale {name} 0 && goatctl volume import VOLUME{one} DIRECTORY --to {node} && \
          goatctl service update {name} --mount-add 'VOLUME{each}:TARGET' && goatctl service scale {name} {replicas}"
     ))
     .with_caution("the import reads the directory on the machine on which goatctl runs")
+}
+
+/// Returns the slot and the node of a service's only task, or their placeholders.
+fn slot_and_node(state: &State, id: ServiceId, replicas: u32) -> (String, &str) {
+    let only_task = state.tasks_of_service(id).find(|task| replicas == 1 && task.holds_resources());
+    let slot = only_task.map_or_else(|| "SLOT".to_owned(), |task| task.slot.to_string());
+    let node = only_task.and_then(|task| state.node(task.node?)).map_or("NODE", |node| node.name.as_str());
+    (slot, node)
 }
 
 fn data_on_each_node(name: &str) -> Remedy {
@@ -168,9 +178,7 @@ pub(super) fn keeping_data(state: &State, id: ServiceId, spec: &ServiceSpec, usu
 pub(super) fn name_volumes(state: &State, id: ServiceId, spec: &ServiceSpec) -> Remedy {
     let name = &spec.name;
     let Mode::Replicated { replicas } = spec.mode else { return data_on_each_node(name) };
-    let only_task = state.tasks_of_service(id).find(|task| replicas == 1 && task.holds_resources());
-    let slot = only_task.map_or_else(|| "SLOT".to_owned(), |task| task.slot.to_string());
-    let node = only_task.and_then(|task| state.node(task.node?)).map_or("NODE", |node| node.name.as_str());
+    let (slot, node) = slot_and_node(state, id, replicas);
     let (one, each) = if replicas > 1 { (OF_ONE_SLOT, OF_EACH_SLOT) } else { ("", "") };
     let mut copies = Vec::new();
     let mut mounts = Vec::new();
