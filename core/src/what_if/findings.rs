@@ -149,7 +149,8 @@ impl Search<'_> {
         let name = &effect.name;
         let path = self.unmounted_path(effect)?;
         let text = format!("{name} loses the data in {path:?}, where only its image declares a volume");
-        let remedy = remedies::name_volumes(self.state, effect.id, spec);
+        let usual = remedies::name_volumes(self.state, effect.id, spec);
+        let remedy = remedies::keeping_data(self.state, effect.id, spec, usual);
         Some(Finding::new(FindingKind::Volume, format!("{path}:{name}"), text, remedy))
     }
 

@@ -167,10 +167,24 @@ fn unnamed_volumes(state: &State, id: ServiceId) -> BTreeSet<&str> {
 
 /// Takes a remedy that may replace the tasks of a service. If data would end with them, returns the way to keep that instead.
 pub(super) fn keeping_data(state: &State, id: ServiceId, spec: &ServiceSpec, usual: Remedy) -> Remedy {
-    if unnamed_volumes(state, id).into_iter().all(volume::is_scratch_path) {
-        return usual;
+    // Followers end with their owner.
+    let mut replaced = vec![(id, spec)];
+    let mut examined = 0;
+    while let Some(&(_, owner)) = replaced.get(examined) {
+        examined += 1;
+        for follower in state.followers_of(&owner.name) {
+            if replaced.iter().all(|(known, _)| *known != follower.id) {
+                replaced.push((follower.id, &*follower.spec));
+            }
+        }
     }
-    name_volumes(state, id, spec)
+    // Their data comes first, since the update that names a volume of the owner replaces them, too.
+    for (id, spec) in replaced.into_iter().rev() {
+        if !unnamed_volumes(state, id).into_iter().all(volume::is_scratch_path) {
+            return name_volumes(state, id, spec);
+        }
+    }
+    usual
 }
 
 /// One update mounts all new volumes, since it discards those that it leaves out. Pasted with its placeholders, the line could
