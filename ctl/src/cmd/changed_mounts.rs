@@ -341,6 +341,7 @@ mod tests {
         assert_eq!(changes("data:/d", "data:/d up:/d/uploads"), "the new volume up!");
         assert_eq!(changes("data:/d", "data:/d /disk:/d/up nfs:/d/nas"), "the path /disk!, the volume nfs!");
         assert_eq!(changes("/srv/unseen:/d", ""), "no mount");
+        assert_eq!(changes("nfs:/d", "nfs:/d up:/d/up"), "the new volume up!");
     }
 
     #[test]

@@ -66,3 +66,10 @@ def test_a_new_directory_keeps_the_setgid_bit_of_a_step(project: Project, mode: 
     project.write("src/new/added", "").parent.chmod(mode)
     project.apply()
     assert project.inside("web", "stat -c %a /src/new") == "2775"
+
+
+def test_an_empty_directory_keeps_the_owner_that_a_step_gives_it(project: Project) -> None:
+    project.write("data/.gitkeep", "")
+    project.define(web=service("./data:/data", pre_start=[step("chown 472 /data; chmod 770 /data")]))
+    project.apply()
+    assert project.inside("web", "stat -c %u:%a /data; ls -A /data") == "472:770"

@@ -167,3 +167,26 @@ fn the_steps_of_a_service_whose_profile_is_not_selected_are_not_pruned() {
     let text = "name: s\nservices: {a: {image: 'a:1'}, b: {image: 'a:1', profiles: [x], pre_start: [{command: m}]}}";
     assert_eq!(Vec::from_iter(loaded(text).0.inactive), ["s-b", "s-b-pre-start-1"]);
 }
+
+#[test]
+fn the_first_writer_of_an_existing_volume_is_told_that_an_ignored_directory_does_not_fill_it() {
+    let dir = project_with(&[(".gitignore", b"/media\n"), ("media/a", b"a")]);
+    assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./media:/m:ro']}, b: {image: 'a:1', volumes: ['./media:/m']}}";
+    let mut target = running(&load_in(dir.path(), text, Target::default()).expect("it is valid").0);
+    let warnings = |target: &Target| load_in(dir.path(), text, target.clone()).expect("it is valid").1.concat();
+    assert!(!warnings(&target).contains("volume import"));
+    target.current.truncate(1);
+    assert!(warnings(&target).contains("`goatctl volume import s__copy.media media --force`"));
+}
+
+#[test]
+fn the_unused_one_of_two_volumes_of_a_directory_is_named() {
+    let dir = project_with(&[]);
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./up:/up']}}";
+    for (other, is_named) in [("s__copy.up", true), ("s__copy.other", false)] {
+        let target = Target { data: ["s__data.up", other].map(String::from).into(), ..Target::default() };
+        let warnings = load_in(dir.path(), text, target).expect("it is valid").1.concat();
+        assert_eq!(warnings.contains("uses the volume s__data.up, not s__copy.up"), is_named, "{warnings}");
+    }
+}
