@@ -102,12 +102,11 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         {
             continue;
         }
-        let is_on_server = !old.source.starts_with('/') && !is_local_volume(old, before);
         changes.push(MountChange {
             service: after.name.clone(),
             old: Mount { source, ..old.clone() },
             new: describe_target(after, &old.target, known),
-            needs_consent: (is_recorded || is_on_server) && !after.placement.allow_empty_volumes,
+            needs_consent: (is_recorded || is_on_server(old, before)) && !after.placement.allow_empty_volumes,
         });
     }
     changes.extend(before.mounts.iter().filter_map(|old| other_options(old, before, after)));
@@ -155,7 +154,7 @@ fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Opti
 
 /// Returns the directories of a mount with data that new mounts will cover.
 fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Vec<MountChange> {
-    if old.read_only || !known.has(old, before) {
+    if old.read_only || !(known.has(old, before) || is_on_server(old, before)) {
         return Vec::new();
     }
     let source = source_of(old, before);
@@ -284,6 +283,11 @@ fn is_in_files(spec: &ServiceSpec, target: &str) -> bool {
 
 fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
     volume::local_mounts(spec).any(|local| local == mount)
+}
+
+/// Whether a lasting mount is a volume of a server or a driver, which the cluster never records.
+fn is_on_server(mount: &Mount, spec: &ServiceSpec) -> bool {
+    !mount.source.starts_with('/') && !is_local_volume(mount, spec)
 }
 
 /// Whether the mount can have data that later tasks expect: it is no cache, memory, socket or path of the system.
