@@ -1,6 +1,7 @@
 //! Builds the images of a stack with the user's Docker, and pushes them to the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use goat_core::model::node::ARCHITECTURE_LABEL;
 use goat_core::model::pushed_image::{parse_spec_digest, spec_digest};
@@ -60,6 +61,15 @@ impl Builds {
             }
             if is_built {
                 builds.entry(spec.image.clone()).or_insert_with(|| build.clone());
+            } else if let Some(path) = build.missing_path().filter(|_| !args.no_build && spec.image_digest.is_none()) {
+                let is_pushed = match present(spec) {
+                    Some(now) => now.pushed_digest().is_some(),
+                    None if build.when == When::OnRequest || args.resolve_image == ResolveImages::Never => false,
+                    None => resolver.digest_of(&spec.image).await.is_some_and(|it| parse_spec_digest(&it).is_some()),
+                };
+                if is_pushed {
+                    warn_about_unbuilt(spec, path);
+                }
             }
         }
         for (name, build) in &builds {
@@ -98,6 +108,17 @@ impl Builds {
         }
         Ok(())
     }
+}
+
+/// A machine without the sources may deploy an image that another has pushed, so this is no error.
+fn warn_about_unbuilt(spec: &ServiceSpec, missing: &Path) {
+    print_stderr(&format!(
+        "warning: {} is not built, since {} does not exist, and runs the {} that was pushed earlier; correct `build`, or \
+         use --no-build",
+        spec.name,
+        missing.display(),
+        spec.image
+    ));
 }
 
 /// Returns the platform of the nodes, if none of them has the processor of this machine.
