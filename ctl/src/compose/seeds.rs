@@ -136,7 +136,7 @@ impl<'a> Seeds<'a> {
         // Data gets no files. The archive that gave it its owner stays, so that the service does not change.
         if !takes_files {
             if to.takes_files {
-                field.warn(format!("git ignores {relative}, so its changes are not sent; {}", remedy(relative)));
+                self.warn_about_ignored_directory(one, to.volume);
             } else if exists && archive::has_files(path, Some(self.ignored)) {
                 field.warn(format!(
                     "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
@@ -178,6 +178,20 @@ impl<'a> Seeds<'a> {
                 .map(|failure| format!("{failure}; correct that, or {}", remedy(relative))),
         });
         Ok(Some(seed))
+    }
+
+    fn warn_about_ignored_directory(&self, one: &ProjectPath<'_>, volume: &str) {
+        let ProjectPath { field, path, relative, .. } = one;
+        field.warn(format!("git ignores {relative}, so its changes are not sent; {}", remedy(relative)));
+        // An interrupted first `apply` looks like the removal of a writer, whose data must not get local files.
+        let mut mounts = self.target.current.iter().flat_map(|spec| &spec.mounts);
+        let has_writer = mounts.any(|it| it.source == volume && it.subpath.is_empty() && !it.read_only);
+        if !has_writer && archive::has_files(path, None) {
+            field.warn(format!(
+                "the volume {volume} exists, so it gets none of the files in {relative}; if it is still empty, as after a \
+                 first `apply` that failed, `goatctl volume import {volume} {relative} --force` fills it"
+            ));
+        }
     }
 
     fn is_of_checkout(&self, Access(user, group, _): Access) -> bool {
