@@ -193,6 +193,7 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
         Kind::File | Kind::ReadOnly | Kind::Part { .. } => None,
     });
     let volumes: Vec<(&String, &ProjectPath<'_>)> = volumes.collect();
+    volumes.iter().for_each(|(name, one)| warn_about_unused_volume(name, one, context));
     for draft in drafts {
         add_inner_volumes(draft, &volumes);
         let is_file = |target: &str| {
@@ -209,6 +210,18 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     }
     let directories = volumes.into_iter().map(|(name, one)| (name.clone(), one.relative.clone())).collect();
     Resolved { directories, sent: seeds.into_sent() }
+}
+
+/// The name of a volume depends on the checkout that has created it, so a restore may have brought the other name.
+fn warn_about_unused_volume(used: &str, one: &ProjectPath<'_>, context: &Context<'_>) {
+    let ProjectPath { field, relative, .. } = one;
+    let names = volume_names(relative, context);
+    if let Some(other) = names.iter().find(|name| *name != used && context.target.data.contains(*name)) {
+        field.warn(format!(
+            "{relative} uses the volume {used}, not {other}; if that has the right data, run `goatctl volume export {other} \
+             FILE.tar` and `goatctl volume import {used} FILE.tar --force`; otherwise remove it"
+        ));
+    }
 }
 
 /// Only the node knows.

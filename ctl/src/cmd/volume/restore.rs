@@ -64,6 +64,12 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {
         let volumes = context.client.list_volumes().await?;
+        if let Some(used) = mounted_instead(&volumes, volume) {
+            print_stderr(&format!(
+                "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
+                 repeat this command with `--as {used} --force`"
+            ));
+        }
         let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
         steps::name_completed(context, volume, &users).await?;
     }
@@ -76,6 +82,14 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+/// Returns the other name of a project directory's volume, if services mount only that one.
+fn mounted_instead(volumes: &[Volume], name: &str) -> Option<String> {
+    let (own, other) = if name.contains("__copy.") { ("__copy.", "__data.") } else { ("__data.", "__copy.") };
+    let other = name.replacen(own, other, 1);
+    let is_mounted = |name: &str| !steps::services_of(volumes, name).is_empty();
+    (is_mounted(&other) && !is_mounted(name)).then_some(other)
 }
 
 /// Names the volume of a stack that a user has called by its key in the file.
@@ -287,6 +301,14 @@ async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_mounted_volume_of_the_same_directory_is_found() {
+        let volumes = [Volume { name: "s__data.up".into(), services: vec!["s-web".into()], ..Volume::default() }];
+        for (name, expected) in [("s__copy.up", Some("s__data.up")), ("s__data.up", None), ("s_up", None)] {
+            assert_eq!(mounted_instead(&volumes, name).as_deref(), expected);
+        }
+    }
 
     #[test]
     fn only_copies_on_members_hold_up_a_dump() {
