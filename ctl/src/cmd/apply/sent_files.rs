@@ -6,17 +6,19 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by_checkout};
-use goat_core::model::{FileKind, ServiceFile, ServiceSpec};
+use goat_core::model::{FileKind, Mode, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Control, TaskOperationsClient};
+use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::exec::find_task;
 use crate::cmd::file;
 use crate::command_context::CommandContext;
-use crate::compose::{PackedFile, SentDirectory, Stack, StackFile};
+use crate::compose::plan::current_spec;
+use crate::compose::{PackedFile, SentDirectory, Stack, StackFile, StackService};
 use crate::exit::{Failure, print_stderr};
 
 /// Files of a directory that a real run names. A dry run names all.
@@ -173,21 +175,32 @@ pub async fn keep_unchanged(context: &CommandContext, stack: &mut Stack) -> Resu
 }
 
 /// Only the start of a writer merges files, so the services that read them may have to wait for it.
-fn warn_about_idle_writers(stack: &Stack, directory: &SentDirectory) {
-    let SentDirectory { path, volume, service, .. } = directory;
-    let specs = || stack.services.iter().map(|service| &service.spec);
-    let mounts =
-        |spec: &ServiceSpec, read_only| spec.mounts.iter().any(|it| it.source == *volume && it.read_only == read_only);
-    let is_scheduled = |spec: &ServiceSpec| spec.job.as_ref().is_some_and(|job| job.schedule.is_some());
-    if let Some(reader) = specs().find(|spec| mounts(spec, true))
-        && specs().filter(|spec| mounts(spec, false)).all(is_scheduled)
-    {
-        print_stderr(&format!(
-            "warning: {} gets the files of {path} only when {service}, which writes that directory, runs; after this command, \
-             run `goatctl job run {service}`",
-            reader.name
-        ));
+fn idle_writers_warning(stack: &Stack, current: &[CurrentService], path: &str, volume: &str) -> Option<String> {
+    let specs: Vec<ServiceSpec> = stack.services.iter().map(|service| with_kept_replicas(service, current)).collect();
+    let reader = specs.iter().find(|spec| spec.mounts.iter().any(|it| it.source == volume && it.read_only))?;
+    // The merge of a step is undone when it ends.
+    let is_step = |spec: &ServiceSpec| specs.iter().any(|it| spec.name.starts_with(&format!("{}-pre-start-", it.name)));
+    let merges =
+        |spec: &ServiceSpec| spec.mounts.iter().any(|it| it.source == volume && it.subpath.is_empty() && !it.read_only);
+    let writers = || specs.iter().filter(|spec| merges(spec) && !is_step(spec));
+    if writers().any(|spec| has_tasks(spec) && spec.job.as_ref().is_none_or(|job| job.schedule.is_none())) {
+        return None;
     }
+    let writer = writers().max_by_key(|spec| has_tasks(spec))?;
+    let service = &writer.name;
+    let command = if has_tasks(writer) { format!("job run {service}") } else { format!("service scale {service} 1") };
+    Some(format!(
+        "{} gets the files of {path} only when {service}, which writes that directory, runs; after this command, \
+         run `goatctl {command}`",
+        reader.name
+    ))
+}
+
+/// Returns the spec of a service with its present number of replicas, unless the file has one.
+fn with_kept_replicas(service: &StackService, current: &[CurrentService]) -> ServiceSpec {
+    let is_kept = !service.has_replicas && service.spec.mode != Mode::Global;
+    let now = current_spec(current, &service.spec.name).filter(|_| is_kept);
+    ServiceSpec { mode: now.unwrap_or(&service.spec).mode, ..service.spec.clone() }
 }
 
 /// The changes of one volume.
@@ -224,7 +237,9 @@ impl SentFiles {
             {
                 continue;
             }
-            warn_about_idle_writers(stack, directory);
+            if let Some(warning) = idle_writers_warning(stack, current, &directory.path, &directory.volume) {
+                print_stderr(&format!("warning: {warning}"));
+            }
             // The volume of a new or renamed service may be in use, too.
             let present = writers_of(current.iter().filter(|now| !now.removed).map(|now| &now.spec), &directory.volume);
             let before = List::fetch_any(client, &present).await.map(|(list, _)| list);
@@ -316,5 +331,28 @@ impl SentFiles {
                 ));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::Mount;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_is_named_if_all_writers_have_no_replicas() {
+        let service = |name: &str, replicas| {
+            let mounts = vec![Mount { source: "v".into(), read_only: name == "proxy", ..Mount::default() }];
+            let spec =
+                ServiceSpec { name: name.into(), mode: Mode::Replicated { replicas }, mounts, ..Default::default() };
+            StackService { spec, has_replicas: true, dependencies: BTreeMap::new(), build: None }
+        };
+        let warning = |other: &str| {
+            let services = vec![service("proxy", 1), service("web", 0), service(other, 1)];
+            idle_writers_warning(&Stack { services, ..Stack::default() }, &[], "src", "v")
+        };
+        assert_eq!(warning("queue"), None);
+        assert!(warning("web-pre-start-1").is_some_and(|text| text.contains("`goatctl service scale web 1`")));
     }
 }
