@@ -143,6 +143,8 @@ mod tests {
         assert!(check_beginning(b"NOAUTH Authentication required.\n\nREDIS0010").is_err());
         assert!(check_beginning(b"LOADING Redis is loading the dataset in memory").is_err());
         assert!(check_beginning(b"ERR Background save already in progress").is_err());
+        assert!(check_beginning(b"ERR wrong number of arguments for 'save' command").is_err());
+        assert!(check_beginning(b"ERRAND,DATE").is_ok());
         assert!(check_beginning(b"REDIS0010\nNOAUTH Authentication required.").is_ok());
     }
 

@@ -203,3 +203,15 @@ fn a_backup_that_a_lost_node_has_missed_is_repeated_once_after_its_return() {
         }
     }
 }
+
+#[test]
+fn a_backup_by_hand_is_extra_after_the_schedule_was_removed() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let stored = leader.state.backups_of("data").expect("it has a schedule").settings.clone();
+    let settings = Box::new(BackupSettings { schedule: None, ..stored });
+    let removal = TransferChange::SetBackups { volume: "data".into(), settings: Some(settings.clone()) };
+    leader.done(Action::ChangeTransfers(removal));
+    let start = TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, TransferWork::Backup(settings));
+    leader.done(Action::ChangeTransfers(start));
+    assert!(leader.state.transfer(TRANSFER).expect("it was started").is_extra);
+}
