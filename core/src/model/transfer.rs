@@ -123,7 +123,7 @@ pub struct Transfer {
     /// overwrites: whether a user has chosen the node, so that a volume of it that has no row may be replaced, too.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_confirmed: bool,
-    /// Of a backup: whether a user has made it next to those of a schedule.
+    /// Of a backup: whether a user has made it by hand.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_extra: bool,
     /// The nodes whose copies a restore or an import sets aside, and that were ready at its start. No user has said that they are off.

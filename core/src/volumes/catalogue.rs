@@ -29,7 +29,7 @@ pub struct StoredBackup {
     pub is_dump: bool,
     pub size_bytes: Option<u64>,
     pub is_confirmed: bool,
-    /// Whether a user has made it next to those of a schedule.
+    /// Whether a user has made it by hand.
     pub is_extra: bool,
     /// Whether it is a dump by hand, with another command than the stored one.
     pub has_other_command: bool,

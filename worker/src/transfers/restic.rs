@@ -9,7 +9,7 @@
 //! | `node=ID` | the node whose copy it has |
 //! | `copy=ID`, `count=N`, `replaces=ID` | the id of that copy, the number of this backup of it, and its former ids |
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
-//! | `extra` | a user has made it next to those of a schedule |
+//! | `extra` | a user has made it by hand |
 //! | `other-command` | a dump by hand, with another command than the stored one |
 //! | `confirmed` | a user has said that its data is right |
 //! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |

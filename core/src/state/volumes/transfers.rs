@@ -87,7 +87,6 @@ fn start(
     }
     apply.state.check_transfer(volumes, node, work)?;
     apply.state.check_life(&volumes[0], node, work, is_confirmed)?;
-    let has_schedule = apply.state.backups_of(&volumes[0]).is_some_and(|known| known.settings.schedule.is_some());
     let is_backup_by_hand = matches!(work, TransferWork::Backup(_)) && starter != Starter::Schedule;
     let row = Transfer {
         id,
@@ -101,7 +100,7 @@ fn start(
         error: None,
         successors: Vec::new(),
         is_confirmed,
-        is_extra: is_backup_by_hand && has_schedule && apply.state.format() >= LIVES_FORMAT,
+        is_extra: is_backup_by_hand && apply.state.format() >= LIVES_FORMAT,
         live_homes: live_homes(apply.state, &volumes[0], node, work),
         creates_volume: apply.state.format() >= LIVES_FORMAT
             && apply.state.volumes.nodes_with(&volumes[0]).next().is_none(),
