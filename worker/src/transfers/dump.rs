@@ -69,8 +69,7 @@ fn check_unpacked(decoder: gzip::Decoder) -> Result<(), Error> {
 
 /// redis-cli prints a rejection on its standard output, and ends with 0.
 fn check_beginning(first: &[u8]) -> Result<(), Error> {
-    let is_rejection =
-        |line: &&str| is_redis_rejection(line) || line.starts_with("ERR Background save") || is_redis_unready(line);
+    let is_rejection = |line: &&str| is_redis_rejection(line) || line.starts_with("ERR ") || is_redis_unready(line);
     match String::from_utf8_lossy(first).lines().next().filter(is_rejection) {
         Some(line) => Err(Error::permanent(format!("the dump begins with a rejection by its server: {line}"))),
         None => Ok(()),
