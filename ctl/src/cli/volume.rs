@@ -140,10 +140,10 @@ pub struct BackupArgs {
     #[arg(long, group = "method")]
     pub pause: bool,
     /// Save the output of a command in the running task instead of the files, as in 'pg_dump -U postgres -Fc app'
-    #[arg(long, group = "method", value_name = "COMMAND", value_parser = values::words)]
+    #[arg(long, group = "method", value_name = "COMMAND", value_parser = values::command_without_shell)]
     pub dump: Option<Words>,
     /// The command that loads such a dump in `volume restore`; empty removes it
-    #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with_all = ["stop", "pause"])]
+    #[arg(long, value_name = "COMMAND", value_parser = values::command_without_shell, conflicts_with_all = ["stop", "pause"])]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
     #[arg(long, requires = "dump")]
@@ -195,7 +195,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub force: bool,
     /// Pass a dump to this command in the running task [default: the --load of the volume's backups]
-    #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with = "to")]
+    #[arg(long, value_name = "COMMAND", value_parser = values::command_without_shell, conflicts_with = "to")]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
     #[arg(long, requires = "load")]
