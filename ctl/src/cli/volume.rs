@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
 use super::{ConvergeFlags, WaitFlags};
@@ -103,7 +104,7 @@ pub struct MoveArgs {
     #[arg(value_name = "NAME", required = true)]
     pub names: Vec<String>,
     /// Name or full ID of the target [default: the node with the most free disk on which the tasks fit]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     pub to: Option<String>,
     /// Stop and move all services that mount the volumes, with their other volumes
     #[arg(long)]
@@ -183,13 +184,13 @@ pub struct RestoreArgs {
     /// Name of the volume that was saved
     pub name: String,
     /// ID of the backup, or its beginning [default: the newest]
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
     pub backup: Option<String>,
     /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     pub to: Option<String>,
     /// Restore into a volume with this name instead
-    #[arg(long = "as", value_name = "NAME")]
+    #[arg(long = "as", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub new_name: Option<String>,
     /// Replace the volume's data. A copy on another node is set aside; if that node does not respond, it must be off
     #[arg(long)]
@@ -213,7 +214,7 @@ pub struct VolumeImportArgs {
     /// A directory, a tar archive without compression, or - for an archive on standard input
     pub source: PathBuf,
     /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     pub to: Option<String>,
     /// Owner of all files of a directory [default: their present owners]
     #[arg(long, value_name = "UID:GID", value_parser = owner)]
