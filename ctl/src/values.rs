@@ -34,41 +34,6 @@ pub fn words(text: &str) -> Result<Words, String> {
     shlex::split(text).map(Words).ok_or_else(|| "a closing quote is missing".into())
 }
 
-/// Like [`words`], but refuses the operators of a shell, which the program would get as arguments.
-///
-/// A single such character inside a word is accepted, as in a URL or in `--where=id>5`.
-pub fn command_without_shell(text: &str) -> Result<Words, String> {
-    let command = words(text)?;
-    let is_operator = |word: &str| {
-        word.starts_with(['|', '&', ';', '<', '>'])
-            || word.ends_with(';')
-            || word.contains("&&")
-            || ["1>", "2>"].iter().any(|redirection| word.starts_with(redirection))
-    };
-    if mask_quoted(text).split_whitespace().take_while(|word| !word.starts_with('#')).any(is_operator) {
-        return Err("the command runs without a shell; for &&, |, ; or a redirection, write sh -c '...', or quote it if it is an argument".into());
-    }
-    Ok(command)
-}
-
-/// Replaces the quoted and escaped characters of a command line with `_`.
-fn mask_quoted(text: &str) -> String {
-    let mut quote: Option<char> = None;
-    let mut is_escaped = false;
-    let mask = |letter: char| {
-        match (quote, letter) {
-            _ if is_escaped => is_escaped = false,
-            (None | Some('"'), '\\') => is_escaped = true,
-            (None, '\'' | '"') => quote = Some(letter),
-            (None, _) => return letter,
-            (Some(opening), _) if opening == letter => quote = None,
-            (Some(_), _) => {}
-        }
-        '_'
-    };
-    text.chars().map(mask).collect()
-}
-
 /// Parses a decimal number of CPUs. Returns thousandths.
 pub fn cpu_millis(text: &str) -> Result<u64, String> {
     let wrong = || "expected a number of CPUs with at most three decimals, as in 0.5 or 2".to_owned();

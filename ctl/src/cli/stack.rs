@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::{ConvergeFlags, ListFlags, ReadFlags, WaitFlags};
@@ -117,10 +116,10 @@ pub enum ImportCommand {
 #[derive(Debug, Args)]
 pub struct ImportSwarmArgs {
     /// The docker context of one of the Swarm's managers
-    #[arg(long, value_name = "CONTEXT", default_value = "default", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "CONTEXT", default_value = "default")]
     pub from: String,
     /// The docker context of this cluster, from `context export-docker`
-    #[arg(long, value_name = "CONTEXT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "CONTEXT")]
     pub to: String,
     /// Directory with one file for each secret, named like the secret
     #[arg(long, value_name = "DIR")]

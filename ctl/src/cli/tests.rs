@@ -41,43 +41,8 @@ fn words_after_the_image_are_its_arguments() {
     assert_eq!(words("goatctl service create echo:1 sleep 60 --name x"), ["echo:1", "sleep", "60"]);
 }
 
-fn accepts(line: &str, value: &str) -> bool {
-    Cli::try_parse_from(line.split_whitespace().chain([value])).is_ok()
-}
-
 #[test]
-fn an_empty_value_does_not_select_the_default_target() {
-    for line in [
-        "goatctl volume restore data --force --as",
-        "goatctl volume restore data --force --backup",
-        "goatctl volume restore data --force --to",
-        "goatctl volume move data --force --to",
-        "goatctl volume import data dir --force --to",
-        "goatctl import swarm --to",
-        "goatctl import swarm --to goat --from",
-    ] {
-        assert!(accepts(line, "x") && !accepts(line, ""), "{line}");
-    }
-}
-
-#[test]
-fn a_dump_or_a_load_has_shell_operators_only_in_quotes() {
-    for line in
-        ["goatctl volume backup data --dump", "goatctl volume backup data --load", "goatctl volume restore data --load"]
-    {
-        for command in ["a && b", "a&&b", "a || b", "a |b", "a; b", "a >f", "a <f", "sh -c 'a' 2>&1", r"a '\' | b"] {
-            assert!(!accepts(line, command), "{line} {command}");
-        }
-        for command in [
-            "sh -c 'a && b'",
-            "psql -F '|'",
-            r#"a "\" | b""#,
-            r"find -exec cat {} \;",
-            "a --where=id>5",
-            "a db?b&c",
-            "a # b | c",
-        ] {
-            assert!(accepts(line, command), "{line} {command}");
-        }
-    }
+fn an_empty_new_name_does_not_select_the_volume_in_use() {
+    let accepts = |name| Cli::try_parse_from(["goatctl", "volume", "restore", "data", "--force", "--as", name]).is_ok();
+    assert!(accepts("check") && !accepts(""));
 }

@@ -104,7 +104,7 @@ pub struct MoveArgs {
     #[arg(value_name = "NAME", required = true)]
     pub names: Vec<String>,
     /// Name or full ID of the target [default: the node with the most free disk on which the tasks fit]
-    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NODE")]
     pub to: Option<String>,
     /// Stop and move all services that mount the volumes, with their other volumes
     #[arg(long)]
@@ -141,10 +141,10 @@ pub struct BackupArgs {
     #[arg(long, group = "method")]
     pub pause: bool,
     /// Save the output of a command in the running task instead of the files, as in 'pg_dump -U postgres -Fc app'
-    #[arg(long, group = "method", value_name = "COMMAND", value_parser = values::command_without_shell)]
+    #[arg(long, group = "method", value_name = "COMMAND", value_parser = values::words)]
     pub dump: Option<Words>,
     /// The command that loads such a dump in `volume restore`; empty removes it
-    #[arg(long, value_name = "COMMAND", value_parser = values::command_without_shell, conflicts_with_all = ["stop", "pause"])]
+    #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with_all = ["stop", "pause"])]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
     #[arg(long, requires = "dump")]
@@ -184,10 +184,10 @@ pub struct RestoreArgs {
     /// Name of the volume that was saved
     pub name: String,
     /// ID of the backup, or its beginning [default: the newest]
-    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
     /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
-    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NODE")]
     pub to: Option<String>,
     /// Restore into a volume with this name instead
     #[arg(long = "as", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
@@ -196,7 +196,7 @@ pub struct RestoreArgs {
     #[arg(long)]
     pub force: bool,
     /// Pass a dump to this command in the running task [default: the --load of the volume's backups]
-    #[arg(long, value_name = "COMMAND", value_parser = values::command_without_shell, conflicts_with = "to")]
+    #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with = "to")]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
     #[arg(long, requires = "load")]
@@ -214,7 +214,7 @@ pub struct VolumeImportArgs {
     /// A directory, a tar archive without compression, or - for an archive on standard input
     pub source: PathBuf,
     /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
-    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NODE")]
     pub to: Option<String>,
     /// Owner of all files of a directory [default: their present owners]
     #[arg(long, value_name = "UID:GID", value_parser = owner)]

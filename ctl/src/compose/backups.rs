@@ -81,15 +81,10 @@ pub fn read(extension: &Field<'_>, name: &str, stack: &str) -> Option<DeclaredBa
 }
 
 fn command(field: &Field<'_>) -> Vec<String> {
-    if !field.is_list() {
-        return field.parsed(values::command_without_shell).map(|words| words.0).unwrap_or_default();
+    match field.is_list() {
+        true => field.texts(),
+        false => field.parsed(values::words).map(|words| words.0).unwrap_or_default(),
     }
-    // A list cannot quote an argument, such as the separator of `psql -F`, so this is no error.
-    let words = field.texts();
-    if let Some(operator) = words.iter().find(|word| ["&&", "||", "|", ";", "<", ">", ">>"].contains(&word.as_str())) {
-        field.warn(format!("runs without a shell, so `{operator}` is an argument; for an operator, use `sh -c`"));
-    }
-    words
 }
 
 /// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.

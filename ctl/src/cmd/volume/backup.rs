@@ -170,8 +170,25 @@ fn only_writes_files(command: &[String]) -> bool {
     !command.is_empty() && programs.all(|program| FILE_PROGRAMS.contains(&program))
 }
 
+/// Returns a word that a shell would take for an operator. It may be meant as an argument, as in `psql -F |`.
+fn shell_operator(command: &[String]) -> Option<&String> {
+    let is_operator = |word: &str| {
+        ["|", "&&", ";", "<", ">", "2>"].iter().any(|operator| word.starts_with(operator)) || word.ends_with(';')
+    };
+    command.iter().find(|word| !word.contains(char::is_whitespace) && is_operator(word))
+}
+
+fn warn_about_operator(name: &str, command: &[String]) {
+    if let Some(word) = shell_operator(command) {
+        print_stderr(&format!(
+            "warning: the commands of {name} run without a shell, so {word:?} is only an argument; for an operator, write `sh -c '...'`"
+        ));
+    }
+}
+
 /// Warns of a load that may succeed without bringing the data back.
 pub fn warn_about_load(name: &str, command: &[String]) {
+    warn_about_operator(name, command);
     if has_unchecked_pipe(command) {
         print_stderr(&format!(
             "warning: the load of {name} has a pipe, so one that breaks off may count as loaded; run it with `bash -o pipefail -c`"
@@ -192,6 +209,7 @@ fn hides_end_of_sqlite_dump(command: &[String]) -> bool {
 }
 
 pub fn warn_about_pipe(name: &str, command: &[String]) {
+    warn_about_operator(name, command);
     if hides_end_of_sqlite_dump(command) {
         print_stderr(&format!(
             "warning: the pipe in the dump of {name} may hide SQLite's report of damage, also with pipefail, so an unusable dump \
@@ -392,6 +410,13 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_operator_is_found_only_outside_of_a_script() {
+        let has_operator = |line| shell_operator(&shlex::split(line).expect("its quotes are closed")).is_some();
+        assert!(["a && b", "a |b", "a; b", "a >f", "sh -c a 2>&1"].into_iter().all(has_operator));
+        assert!(!["sh -c 'a && b;'", "a --where=id>5", "a db?b&c"].into_iter().any(has_operator));
+    }
 
     #[test]
     fn pipefail_does_not_protect_a_dump_of_sqlite() {

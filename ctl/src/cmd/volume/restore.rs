@@ -31,6 +31,11 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         Err(failure) => return Err(with_name_in_stack(context, &name, failure).await),
         Ok(store) => store,
     };
+    for (flag, value) in [("--backup", &backup), ("--to", &to)] {
+        if value.as_deref() == Some("") {
+            print_stderr(&format!("warning: {flag} is empty, so its default applies"));
+        }
+    }
     let has_target = to.is_some();
     let snapshot = backup.unwrap_or_default();
     let load_command = match load {
