@@ -235,6 +235,11 @@ impl ServiceSpec {
         !self.routing.ingress_ports.is_empty() || !self.routing.routes.is_empty()
     }
 
+    /// Whether the spec has a health check, a port or a route, which a program that runs once does not need.
+    pub fn is_evidently_server(&self) -> bool {
+        self.health.is_some() || self.published_ports().next().is_some() || !self.routing.routes.is_empty()
+    }
+
     pub fn uses_cluster_networks(&self) -> bool {
         self.cluster_networks().next().is_some()
     }

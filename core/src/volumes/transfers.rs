@@ -319,10 +319,8 @@ fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a Servic
             return false;
         }
         // A server may have this policy, too. It is checked, has a port, or has run for long.
-        let is_server =
-            spec.health.is_some() || spec.published_ports().next().is_some() || !spec.routing.routes.is_empty();
         let is_young = task.created_at_ms.saturating_add(ONE_OFF_WAIT_MS) > row.started_at_ms;
-        is_step(state, spec) || (spec.stack().is_some() && !is_server && is_young)
+        is_step(state, spec) || (spec.stack().is_some() && !spec.is_evidently_server() && is_young)
     };
     disturbed_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
 }

@@ -194,9 +194,11 @@ def test_an_import_empties_a_subpath_only_on_purpose(cluster: Cluster, directory
     assert cluster.goatctl("exec", "db.1", "--", "ls", "/data") == ""
 
 
-@pytest.mark.parametrize("policy", ["on-failure:1", "no"])
-def test_new_files_start_a_given_up_service_unless_it_runs_once(cluster: Cluster, project: Project, directory: Path, policy: str) -> None:
-    db = service("data:/data") | {"command": ["sh", "-c", "test -e /data/rows && exec sleep 600"], "restart": policy}
+@pytest.mark.parametrize("is_server", [False, True])
+def test_new_files_start_a_given_up_server_but_no_migration(cluster: Cluster, project: Project, directory: Path, is_server: bool) -> None:
+    db = service("data:/data") | {"command": ["sh", "-c", "test -e /data/rows && exec sleep 600"], "restart": "on-failure:1"}
+    if is_server:
+        db["healthcheck"] = {"test": "test -e /data/rows", "interval": "1s"}
     project.write({"db": db}, volumes=VOLUMES)
     project.apply("--detach")
     expect(cluster.attempt("service", "scale", "shop-db", "1", "--monitor", "5s").stderr, "does not restart it")
@@ -204,7 +206,7 @@ def test_new_files_start_a_given_up_service_unless_it_runs_once(cluster: Cluster
     source.mkdir()
     (source / "rows").touch()
     imported = cluster.attempt("volume", "import", "data", source, "--force", *NOW)
-    if policy == "no":
+    if not is_server:
         expect(imported.stderr, "data was imported", "`goatctl service restart shop-db`")
     else:
         assert imported.returncode == 0, imported.stderr

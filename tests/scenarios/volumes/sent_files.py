@@ -521,6 +521,7 @@ def test_apply_names_a_file_that_it_sets_aside_although_the_first_writer_has_no_
     expect(project.apply(), "app-web had changed /conf/settings")
 
 
+@pytest.mark.requires("git")
 def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: Project) -> None:
     db = service("./data:/data")
     project.define(db=db)

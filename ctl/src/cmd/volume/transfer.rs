@@ -1,6 +1,5 @@
 //! `volume move`, `transfers` and `cancel`, and the wait that all transfers share.
 
-use goat_core::model::RestartCondition;
 use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
@@ -102,12 +101,11 @@ pub(super) async fn follow(
     Ok((running.map_err(with_result)?, transfer))
 }
 
-/// Replaces the tasks that have used up their attempts with the earlier files. A service that is never restarted stays as it is:
+/// Replaces the tasks of servers that have used up their attempts with the earlier files. Any other service stays as it is:
 /// it may be the migration that has damaged them.
 async fn restart_given_up(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
     let mut services = current_services(context).await?;
-    services
-        .retain(|it| !it.removed && names.contains(&it.spec.name) && it.spec.restart.condition != RestartCondition::No);
+    services.retain(|it| !it.removed && names.contains(&it.spec.name) && it.spec.is_evidently_server());
     for service in services {
         let request = GetServiceStatusRequest { reference: service.id.to_string(), since_index: 0 };
         let slots = context.client.unary(request, Control::get_service_status).await?.slots;

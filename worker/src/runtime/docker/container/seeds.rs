@@ -137,8 +137,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
     let spec = &request.spec;
-    let is_server = spec.health.is_some() || spec.published_ports().next().is_some() || !spec.routing.routes.is_empty();
-    let runs_once = request.is_job || (spec.restart.condition == RestartCondition::No && !is_server);
+    let runs_once = request.is_job || (spec.restart.condition == RestartCondition::No && !spec.is_evidently_server());
     if runs_once && let Some(first) = targets.first() {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
         let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
