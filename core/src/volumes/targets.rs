@@ -169,7 +169,8 @@ fn check_has_no_device(state: &State, name: &str) -> Result<(), String> {
         let mut mounts = service.spec.mounts.iter().filter(|mount| volume::may_be_named(mount, &service.spec, name));
         if mounts.any(|mount| mount.volume.as_ref().is_some_and(|it| it.options.contains_key("device"))) {
             return Err(format!(
-                "{} mounts {name} from a device or a path, whose files GOAT does not replace; copy them in with `goatctl cp`",
+                "{} mounts {name} from a device or a path, whose files GOAT does not replace; put them there yourself; if \
+                 the volume's node is lost, then run `goatctl volume rm {name} --forget`",
                 service.spec.name
             ));
         }
