@@ -126,6 +126,14 @@ def service_keys(project: Project) -> set[str]:
     return {row["name"].removeprefix(f"{project.name}-") for row in project.cluster.read("service", "ls")}
 
 
+def test_a_rename_is_finished_if_an_unrelated_service_fails(project: Project) -> None:
+    project.write({"db": writer("db", "data:/data")}, volumes={"data": {}})
+    project.apply()
+    project.write({"pg": writer("pg", "data:/data"), "broken": failing()}, volumes={"data": {}})
+    assert "the rename" not in project.refusal("--prune")
+    assert writers_in_turn(project, "pg") == ["db", "pg"]
+
+
 def test_a_rename_that_is_rolled_back_has_its_earlier_files(project: Project) -> None:
     project.put("src/code", "good")
     project.write({"web": service("./src:/src", "data:/data")}, volumes={"data": {}})
