@@ -71,7 +71,7 @@ pub(super) async fn roll_out(
         let is_blocked =
             |service: &&PlannedService| conditions_of([*service], planned).iter().any(|own| unmet.contains(own));
         let blocked = free.iter().filter(is_blocked).map(|service| service.name.clone()).collect();
-        let (ready, waiting) = split_by_dependencies(changes, &blocked);
+        let (ready, waiting) = next_changes(changes, &blocked);
         if flags.wait.detach && !waiting.is_empty() {
             let message = format!("{} must wait for other services (depends_on)", names(&waiting));
             return Err(Failure::usage(message).with_hint("use the command without --detach"));
@@ -112,6 +112,19 @@ pub(super) async fn roll_out(
         }
     }
     judge_unchanged(context, planned, &mut met, flags, progress).await.map(|()| true)
+}
+
+/// Splits changes into the next ones and the rest. Removals that another service waits for are made alone: a failure next to
+/// them would end the command before their data has its new service.
+fn next_changes(
+    changes: Vec<PlannedService>,
+    blocked: &BTreeSet<String>,
+) -> (Vec<PlannedService>, Vec<PlannedService>) {
+    let (ready, waiting) = split_by_dependencies(changes.clone(), blocked);
+    let awaited: BTreeSet<&String> = waiting.iter().flat_map(PlannedService::dependencies).collect();
+    let goes_first =
+        |it: &PlannedService| it.effect == Effect::Removed && awaited.contains(&it.name) && ready.contains(it);
+    if ready.iter().any(goes_first) { changes.into_iter().partition(goes_first) } else { (ready, waiting) }
 }
 
 /// After a failed step, waits for the other new services if they may have replaced old ones, which return only after a verdict.
