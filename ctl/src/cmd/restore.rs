@@ -31,7 +31,7 @@ use crate::rows::name_of;
 use crate::wait::is_run_in_progress;
 use contents::{Source, Versions};
 use dependencies::Dependencies;
-use risks::{ClusterView, has_only_other_copies, risks, volume_names};
+use risks::{ClusterView, completed_services, has_only_other_copies, outdated_volumes, risks, volume_names};
 
 const ATTEMPTS: usize = 5;
 
@@ -104,7 +104,16 @@ async fn view_cluster(context: &CommandContext, saved: &State, with_volumes: boo
     }
     let is_saved = |name: &&str| saved.service_by_name(name).is_some_and(|service| !service.removed);
     let later_services = services.iter().map(name_of).filter(|name| !is_saved(name)).map(str::to_owned).collect();
-    Ok(ClusterView { services: read_services(services)?, running_jobs, volumes, kept_volumes, later_services })
+    Ok(ClusterView {
+        services: read_services(services)?,
+        running_jobs,
+        volumes,
+        kept_volumes,
+        later_services,
+        completed_services: completed_services(saved),
+        outdated_volumes: outdated_volumes(saved, &present),
+        nodes: context.client.list_nodes(None).await?.nodes,
+    })
 }
 
 fn accept_risks(risks: &[String], force: bool) -> Result<(), Failure> {

@@ -1,9 +1,9 @@
 //! Names the data that a restore would discard and the work that it would repeat or end. Does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::volume::{is_anonymous, local_mounts, may_be_named};
-use goat_core::model::{LifeId, Mode, RestartCondition, ServiceSpec, Volume};
+use goat_core::model::volume::{binding_mounts, is_anonymous, local_mounts, may_be_named};
+use goat_core::model::{LifeId, Mode, RestartCondition, ServiceSpec, TaskState, Volume};
 use goat_core::service_restore::{CurrentService, RestoreOutcome, RestorePlan};
 use goat_core::state::{State, can_keep_tasks};
 use goat_proto::v1;
@@ -23,6 +23,11 @@ pub(super) struct ClusterView {
     pub kept_volumes: BTreeSet<String>,
     /// Names of the services that the snapshot lacks. A plan for some names does not list them.
     pub later_services: BTreeSet<String>,
+    /// See [`completed_services`].
+    pub completed_services: BTreeSet<String>,
+    /// See [`outdated_volumes`].
+    pub outdated_volumes: BTreeMap<String, String>,
+    pub nodes: Vec<v1::Node>,
 }
 
 /// Returns one sentence for each risk. `saved_volumes` are the names of the volumes in the snapshot.
@@ -35,7 +40,8 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
         let is_removed = now.is_none_or(|now| now.removed);
         // A job keeps its runs while it is being removed, but any other service loses its tasks.
         let starts_tasks = |saved: &ServiceSpec| !keeps_tasks || (is_removed && saved.job.is_none());
-        if saved.is_some_and(|saved| runs_once(saved) && starts_tasks(saved)) {
+        let has_completed = cluster.completed_services.contains(name);
+        if saved.is_some_and(|saved| (runs_once(saved) || has_completed) && starts_tasks(saved)) {
             found.push(format!("{name} runs to completion, and would run again"));
         }
         if cluster.running_jobs.contains(name) && !keeps_tasks && saved.is_none_or(runs_once) {
@@ -56,6 +62,12 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
                 found.push(format!("{name} would start with an empty volume {volume}, which was removed since"));
             }
         }
+        for (volume, warning) in &cluster.outdated_volumes {
+            let needs = |spec: &ServiceSpec| binding_mounts(spec).any(|mount| may_be_named(mount, spec, volume));
+            if saved.is_some_and(needs) && now.is_none_or(|now| !mounts(&now.spec, volume)) {
+                found.push(format!("{name} would start with old data: {warning}"));
+            }
+        }
     }
     found
 }
@@ -68,13 +80,18 @@ fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
     };
     let is_removed =
         |name: &String| plan.services.iter().any(|it| it.name == *name && it.outcome == RestoreOutcome::Removed);
-    let extra: Vec<&ServiceSpec> =
-        cluster.later_services.iter().filter(|name| !is_removed(name)).filter_map(|name| running(name)).collect();
+    let extra: Vec<&ServiceSpec> = cluster.later_services.iter().filter_map(|name| running(name)).collect();
     let mut found = Vec::new();
     for saved in plan.services.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()) {
         let started = as_started(saved);
+        // A node waits for its own stopping tasks, so a removed service is a rival only for data that other nodes reach.
+        let mut remote = started.clone();
+        remote.mounts.retain(|mount| {
+            cluster.nodes.len() > 1 && !mount.source.starts_with('/') && local_mounts(saved).all(|local| local != mount)
+        });
         for other in &extra {
-            if let Some(rivals) = Rivals::between(running(&saved.name), &started, other) {
+            let spec = if is_removed(&other.name) { &remote } else { &started };
+            if let Some(rivals) = Rivals::between(running(&saved.name), spec, other) {
                 found.push(format!("{rivals}; `goatctl service rm {}` avoids that", other.name));
             }
         }
@@ -84,6 +101,26 @@ fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
 
 pub(super) fn volume_names(saved: &State) -> BTreeSet<String> {
     saved.volumes().after(None).map(|volume| volume.name.clone()).collect()
+}
+
+/// Returns the names of the services with `on-failure` that had completed in the snapshot. Compose gives servers that policy, too.
+pub(super) fn completed_services(saved: &State) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for service in saved.services().filter(|it| !it.removed && it.spec.job.is_none()) {
+        let spec = &service.spec;
+        let tasks: Vec<_> = saved.slots(service.id).filter_map(|(slot, _)| saved.incumbent(service.id, slot)).collect();
+        let has_completed = !tasks.is_empty() && tasks.iter().all(|task| task.state == TaskState::Complete);
+        if has_completed && spec.restart.condition == RestartCondition::OnFailure && changed_mounts::has_tasks(spec) {
+            names.insert(spec.name.clone());
+        }
+    }
+    names
+}
+
+/// Returns the volumes that were in use in the snapshot and have only earlier copies now, each with its warning.
+pub(super) fn outdated_volumes(saved: &State, present: &[v1::Volume]) -> BTreeMap<String, String> {
+    let used = saved.volumes().after(None).filter(|row| !row.is_spare && !row.is_untied);
+    used.filter_map(|row| Some((row.name.clone(), changed_mounts::earlier_copy_warning(&row.name, present)?))).collect()
 }
 
 /// Whether tasks were tied to a volume in the snapshot, and only copies without their data are left, as those of a global reader.
@@ -107,7 +144,7 @@ fn runs_once(spec: &ServiceSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::{Job, Mount, NodeId, ServiceId, Version};
+    use goat_core::model::{Job, Mount, NodeId, ServiceId, Version, VolumeOptions};
     use goat_core::service_restore::ServiceRestore;
     use goat_core::state::command::ServiceChange;
 
@@ -140,6 +177,60 @@ mod tests {
         assert!(!has_only_other_copies(&[&tied, &read], &[copy(1, false), copy(2, false)]));
         assert!(!has_only_other_copies(&[&tied, &read], &[copy(3, false)]), "an import has filled it");
         assert!(!has_only_other_copies(&[&read], &[copy(2, false)]));
+    }
+
+    fn recreation(spec: &ServiceSpec) -> RestorePlan {
+        let change =
+            ServiceChange { id: ServiceId::from_bits(1), seen_version: Version(0), spec: Some(Box::new(spec.clone())) };
+        let service =
+            ServiceRestore { name: spec.name.clone(), outcome: RestoreOutcome::Recreated, change: Some(change) };
+        RestorePlan { services: vec![service] }
+    }
+
+    fn writer(name: &str, volume: Option<VolumeOptions>) -> ServiceSpec {
+        let mount = Mount { source: "data".into(), target: "/db".into(), volume, ..Mount::default() };
+        ServiceSpec {
+            name: name.into(),
+            mode: Mode::Replicated { replicas: 1 },
+            mounts: vec![mount],
+            ..ServiceSpec::default()
+        }
+    }
+
+    #[test]
+    fn a_completed_service_and_an_earlier_copy_are_named() {
+        let cluster = ClusterView {
+            completed_services: ["a".to_owned()].into(),
+            outdated_volumes: [("data".into(), "on w1".into()), ("other".into(), "on w2".into())].into(),
+            ..ClusterView::default()
+        };
+        assert_eq!(
+            risks(&recreation(&writer("a", None)), &BTreeSet::new(), &cluster),
+            ["a runs to completion, and would run again", "a would start with old data: on w1"]
+        );
+    }
+
+    #[test]
+    fn a_removed_service_is_a_rival_only_for_data_that_another_node_reaches() {
+        let options = [("type".into(), "nfs".into()), ("device".into(), ":/db".into())].into();
+        let nfs = Some(VolumeOptions { options, ..VolumeOptions::default() });
+        for (volume, nodes, expected) in [(nfs.clone(), 2, 1), (nfs, 1, 0), (None, 2, 0)] {
+            let mut plan = recreation(&writer("db", volume.clone()));
+            plan.services.push(ServiceRestore { name: "pg".into(), outcome: RestoreOutcome::Removed, change: None });
+            let spec = writer("pg", volume);
+            let cluster = ClusterView {
+                services: vec![CurrentService {
+                    id: ServiceId::from_bits(2),
+                    spec,
+                    removed: false,
+                    version: Version(1),
+                }],
+                later_services: ["pg".to_owned()].into(),
+                nodes: vec![v1::Node::default(); nodes],
+                ..ClusterView::default()
+            };
+            assert_eq!(second_writers(&plan, &cluster).len(), expected);
+        }
     }
 
     #[test]
