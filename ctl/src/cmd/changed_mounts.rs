@@ -17,11 +17,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
+use goat_core::model::image::listed_reference;
 use goat_core::model::template;
 use goat_core::model::text::list;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
-use goat_proto::v1::{ListTasksRequest, Volume};
+use goat_proto::v1::{ListTasksRequest, Node, Volume};
 
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
@@ -217,6 +218,17 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
     for warning in names.iter().filter_map(|name| earlier_copy_warning(name, &recorded)) {
         print_stderr(&format!("warning: {warning}"));
     }
+}
+
+/// Returns the paths whose data ends with the tasks of a spec, if a node has reported its image.
+pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
+    let reference = listed_reference(&spec.image_reference());
+    let mut images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
+    let image = images.find(|image| image.reference == reference && !image.volumes.is_empty());
+    image
+        .into_iter()
+        .flat_map(|image| &image.volumes)
+        .filter(|path| volume::loses_image_volume(spec, path) && !volume::is_scratch_path(path))
 }
 
 pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {

@@ -4,6 +4,7 @@
 mod contents;
 mod dependencies;
 mod risks;
+mod warnings;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -70,6 +71,7 @@ pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> 
     if changes.is_empty() {
         return finish(context, &proposal, None);
     }
+    warnings::print(&context.client, &changes, &cluster).await;
     let consent = accept_risks(&proposal.risks, restore.force)
         .and_then(|()| if restore.yes { Ok(()) } else { confirm(changes.len()) });
     if let Err(refused) = consent {

@@ -154,6 +154,17 @@ def test_a_rename_stays_if_the_step_of_another_service_fails(project: Project) -
     wait_until("only the new name is left", lambda: service_keys(project) & {"web", "app"} == {"app"})
 
 
+def test_a_restore_names_the_failed_step_that_holds_up_a_service(cluster: Cluster, project: Project) -> None:
+    web, snapshot = f"{project.name}-web", project.directory / "snapshot"
+    project.write({"web": service(pre_start=[{"command": ["true"]}])})
+    project.apply()
+    cluster.goatctl("operator", "snapshot", "save", snapshot)
+    project.write({"web": service(pre_start=[{"command": ["false"]}])})
+    project.refusal()
+    cluster.goatctl("service", "rm", web)
+    expect(cluster.attempt("operator", "snapshot", "restore", snapshot, web, "--yes").stderr, f"wait for {web}-pre-start-1")
+
+
 def test_a_pruned_service_does_not_return_for_another_program(project: Project) -> None:
     project.write({"web": service()})
     project.apply()

@@ -3,15 +3,13 @@
 
 use std::path::Path;
 
-use goat_core::model::image::listed_reference;
-use goat_core::model::volume::{is_scratch_path, local_mounts, loses_image_volume};
+use goat_core::model::volume::{local_mounts, loses_image_volume};
 use goat_core::model::{Mode, Mount, ServiceSpec};
-use goat_proto::v1::Node;
 
 use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
-use crate::cmd::changed_mounts::{describe, is_lasting, source_of};
+use crate::cmd::changed_mounts::{describe, is_lasting, lost_paths, source_of};
 use crate::compose::plan::PlannedService;
 use crate::exit::Failure;
 
@@ -82,15 +80,4 @@ fn refuse(name: &str, mount: &Mount, after: &ServiceSpec, findings: &mut Finding
         describe(&source)
     );
     findings.refuse(text, remedy);
-}
-
-/// Returns the paths whose data ends with the tasks of a spec, if a node has reported its image.
-fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
-    let reference = listed_reference(&spec.image_reference());
-    let mut images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
-    let image = images.find(|image| image.reference == reference && !image.volumes.is_empty());
-    image
-        .into_iter()
-        .flat_map(|image| &image.volumes)
-        .filter(|path| loses_image_volume(spec, path) && !is_scratch_path(path))
 }
