@@ -59,7 +59,8 @@ impl Planner {
             Mode::Replicated { replicas } => !service.removed && change.slot > replicas,
             Mode::Global => false,
         };
-        if state.service(change.service).is_some_and(is_above) {
+        let service = state.service(change.service);
+        if service.is_some_and(is_above) {
             self.enqueue_service(change.service);
         } else {
             self.enqueue_slot(state, change.service, change.slot);
@@ -67,6 +68,10 @@ impl Planner {
         // A started task may change why others are pending.
         let is_started = change.to == Some(TaskState::Assigned);
         if change.node.is_some() && (is_started || change.to.is_none_or(TaskState::is_terminal)) {
+            self.pending.on_capacity_changed();
+        }
+        // An owner needs room for the followers that are ready, and the volumes of all.
+        if service.is_some_and(|service| service.spec.container.joined_services().next().is_some()) {
             self.pending.on_capacity_changed();
         }
     }
