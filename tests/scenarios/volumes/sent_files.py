@@ -533,3 +533,11 @@ def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: 
     for services in ({"admin": db, "db": db}, {"store": db}):
         project.define(**services)
         expect(project.refusal("--prune"), "data/1.log may be a file of a local run")
+
+
+def test_an_empty_inner_directory_keeps_the_owner_that_a_step_gives_it_and_its_parent(project: Project) -> None:
+    (project.directory / "data/inner").mkdir(parents=True)
+    steps = [step("chown -R 472:472 /data; chmod 755 /inner")]
+    project.define(web=service("./data:/data", "./data/inner:/inner", pre_start=steps))
+    project.apply()
+    assert project.inside("web", "stat -c %u /inner") == "472"

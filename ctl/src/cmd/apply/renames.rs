@@ -83,3 +83,58 @@ fn needs_same_room(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let reserves = |spec: &ServiceSpec| spec.reservations != Resources::default() || !spec.generic_resources.is_empty();
     reserves(old) && reserves(new) && old.command == new.command && old.args == new.args
 }
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::{Mount, ServiceId, Version};
+
+    use super::*;
+    use crate::compose::plan::split_by_dependencies;
+
+    fn spec(name: &str, image: &str) -> ServiceSpec {
+        ServiceSpec { name: name.into(), image: image.into(), ..ServiceSpec::default() }
+    }
+
+    fn waiting(spec: ServiceSpec, name: &str, on: DependencyCondition) -> PlannedService {
+        let mut service = PlannedService::creation(ServiceId::from_bits(1), spec);
+        service.depend_on(name, on);
+        service
+    }
+
+    /// Whether the removal of `old` waits for the new service `migrate`.
+    fn is_delayed(old: ServiceSpec, mut planned: Vec<PlannedService>) -> bool {
+        let old = CurrentService { id: ServiceId::from_bits(2), spec: old, removed: false, version: Version(1) };
+        planned.push(PlannedService::creation(ServiceId::from_bits(3), spec("migrate", "app")));
+        planned.push(PlannedService::removal(&old));
+        delay_removals(&mut planned, &[old]);
+        split_by_dependencies(planned, &BTreeSet::new()).1.iter().any(|service| service.effect == Effect::Removed)
+    }
+
+    #[test]
+    fn a_renamed_service_stays_while_a_plain_dependency_waits() {
+        for (on, expected) in [(DependencyCondition::Completed, true), (DependencyCondition::Created, false)] {
+            let web = waiting(spec("web", "app"), "migrate", on);
+            let proxy = waiting(spec("proxy", "nginx"), "web", DependencyCondition::Created);
+            assert_eq!(is_delayed(spec("old", "nginx"), vec![web, proxy]), expected);
+        }
+    }
+
+    #[test]
+    fn a_plain_dependency_of_one_heir_does_not_weaken_the_condition_of_another() {
+        let web = waiting(spec("web", "app"), "migrate", DependencyCondition::Completed);
+        let queue = waiting(spec("queue", "app"), "migrate", DependencyCondition::Created);
+        assert!(is_delayed(spec("old", "app"), vec![web, queue]));
+    }
+
+    #[test]
+    fn a_service_stays_until_another_program_may_take_its_data() {
+        let writer = |name: &str, volume: &str| ServiceSpec {
+            mounts: vec![Mount { source: volume.into(), target: "/data".into(), ..Mount::default() }],
+            ..spec(name, name)
+        };
+        for (volume, expected) in [("data", true), ("other", false)] {
+            let new = waiting(writer("valkey", volume), "migrate", DependencyCondition::Completed);
+            assert_eq!(is_delayed(writer("redis", "data"), vec![new]), expected);
+        }
+    }
+}

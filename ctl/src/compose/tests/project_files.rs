@@ -177,7 +177,9 @@ fn the_first_writer_of_an_existing_volume_is_told_that_an_ignored_directory_does
     let warnings = |target: &Target| load_in(dir.path(), text, target.clone()).expect("it is valid").1.concat();
     assert!(!warnings(&target).contains("volume import"));
     target.current.truncate(1);
-    assert!(warnings(&target).contains("`goatctl volume import s__copy.media media --force`"));
+    assert!(warnings(&target).contains("`goatctl volume import s__copy.media media`"));
+    target.current.clear();
+    assert!(!warnings(&target).contains("volume import"), "a removed stack has left its data");
 }
 
 #[test]
@@ -189,4 +191,20 @@ fn the_unused_one_of_two_volumes_of_a_directory_is_named() {
         let warnings = load_in(dir.path(), text, target).expect("it is valid").1.concat();
         assert_eq!(warnings.contains("uses the volume s__data.up, not s__copy.up"), is_named, "{warnings}");
     }
+}
+
+#[test]
+fn a_new_volume_of_an_inner_directory_names_the_outer_one_that_may_have_its_data() {
+    let dir = project_with(&[]);
+    let text =
+        "name: s\nservices: {a: {image: 'a:1', volumes: ['./d:/d']}, b: {image: 'a:1', volumes: ['./d/db:/db']}}";
+    let warns = |data: &[&str], has_subpaths| {
+        let data = data.iter().map(|name| (*name).to_owned()).collect();
+        let target = Target { data, has_subpaths, ..Target::default() };
+        load_in(dir.path(), text, target).expect("it is valid").1.concat().contains("its data may be in s__data.d;")
+    };
+    assert!(warns(&["s__data.d"], false));
+    assert!(!warns(&["s__data.d"], true));
+    assert!(!warns(&["s__data.d", "s__data.d.db"], false));
+    assert!(!warns(&[], false));
 }
