@@ -12,14 +12,13 @@ use goat_core::service_restore::CurrentService;
 
 use super::backups::BackupChanges;
 use super::mounts::has_same_program;
-use super::renames::shares_address;
+use super::renames::{shares_address, takes_from};
 use super::rollout::{ATTEMPTS, Progress, roll_out};
 use super::{Additions, check};
 use crate::cli::ApplyArgs;
 use crate::cmd::changed_mounts::is_writing;
 use crate::cmd::confirmation;
 use crate::cmd::restore::current_services;
-use crate::cmd::second_writers::Rivals;
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
@@ -109,12 +108,6 @@ fn runs_the_same(new: &PlannedService, old: &CurrentService) -> bool {
 
 fn takes_over(new: &PlannedService, old: &CurrentService) -> bool {
     new.new_spec().is_some_and(|spec| takes_from(None, spec, &old.spec))
-}
-
-/// Whether a service has data, a port or a route of `old` that it did not have `before`.
-fn takes_from(before: Option<&ServiceSpec>, spec: &ServiceSpec, old: &ServiceSpec) -> bool {
-    let had_address = before.is_some_and(|before| shares_address(before, old));
-    Rivals::between(before, spec, old).is_some() || (shares_address(spec, old) && !had_address)
 }
 
 /// Returns the services that were seen to fail, and those that cannot start because of them.

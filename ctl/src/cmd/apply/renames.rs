@@ -7,6 +7,7 @@ use goat_core::model::{Resources, Route, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::mounts::has_same_program;
+use crate::cmd::second_writers::Rivals;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 
@@ -34,23 +35,29 @@ pub(super) fn put_steps_first(planned: &mut [PlannedService], current: &[Current
     steps
 }
 
-/// Gives each removal the conditions of the new services with its program.
+/// Gives each removal the dependencies of the services that get its program, its data or an address.
 pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentService]) {
     let later = removals_and_dependents(planned);
     let changes = planned.to_vec();
     for removal in planned.iter_mut().filter(|service| service.effect == Effect::Removed) {
         let Some(old) = current_spec(current, &removal.name) else { continue };
-        let heirs = || changes.iter().filter(|service| is_heir(service, old));
-        let needs_address = |service: &&PlannedService| service.new_spec().is_some_and(|new| shares_address(old, new));
+        let takes_over = |new: &ServiceSpec| takes_from(current_spec(current, &new.name), new, old);
+        let heirs = || changes.iter().filter(|it| is_heir(it, old) || it.new_spec().is_some_and(takes_over));
+        let mut dependencies: Vec<_> =
+            heirs().flat_map(PlannedService::dependencies).filter(|name| !later.contains(*name)).collect();
         let mut conditions: Vec<_> =
             heirs().flat_map(PlannedService::conditions).filter(|(name, _)| !later.contains(*name)).collect();
         // A service that gets a port or a route of the old one cannot start before the removal, which must not wait for more.
-        for service in changes.iter().filter(needs_address) {
+        let with_address = changes.iter().filter(|it| it.new_spec().is_some_and(|new| shares_address(old, new)));
+        // So it may be with the room that the old one has reserved.
+        let with_room = heirs().filter(|heir| heir.new_spec().is_some_and(|new| needs_same_room(old, new)));
+        for service in with_address.chain(with_room) {
+            dependencies.retain(|name| service.dependencies().any(|own| own == *name));
             conditions.retain(|condition| service.conditions().any(|own| own == *condition));
         }
-        // So it may be with the room that the old one has reserved.
-        for heir in heirs().filter(|heir| heir.new_spec().is_some_and(|new| needs_same_room(old, new))) {
-            conditions.retain(|condition| heir.conditions().any(|own| own == *condition));
+        // A plain dependency holds the removal while it waits itself. A condition on the same service replaces it.
+        for name in dependencies {
+            removal.depend_on(name, DependencyCondition::Created);
         }
         for (name, on) in conditions {
             removal.depend_on(name, on);
@@ -69,6 +76,12 @@ fn removals_and_dependents(planned: &[PlannedService]) -> BTreeSet<String> {
         names.insert(next.name.clone());
     }
     names
+}
+
+/// Whether a service has data, a port or a route of `old` that it did not have `before`.
+pub(super) fn takes_from(before: Option<&ServiceSpec>, spec: &ServiceSpec, old: &ServiceSpec) -> bool {
+    let had_address = before.is_some_and(|before| shares_address(before, old));
+    Rivals::between(before, spec, old).is_some() || (shares_address(spec, old) && !had_address)
 }
 
 pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
