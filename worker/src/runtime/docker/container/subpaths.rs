@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bollard::models::{HostConfig, Mount, MountType};
-use goat_core::model::{self, FailureReason};
+use goat_core::model::{self, FailureReason, ServiceFile};
 use tar::EntryType;
 
 use super::inspect;
@@ -32,9 +32,10 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
     let mut masked = Vec::new();
     for mount in mounts(request) {
         let location = Location::of(request, mount).whole();
+        let seed = request.spec.files.iter().find(|file| file.is_archive && file.target == mount.target);
         let opened = location.open(runtime).await?;
         let prepared = async {
-            create_directory(&opened.access, Path::new(&mount.subpath)).await?;
+            create_directory(&opened.access, Path::new(&mount.subpath), seed).await?;
             inspect::inspect_raw(runtime, opened.access.container()).await
         };
         let inspected = prepared.await;
@@ -44,7 +45,8 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
     Ok(masked)
 }
 
-async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path) -> Result<(), Error> {
+/// A new directory gets the owner and the mode of its seed at once. Later, an inherited owner would look like the work of a task.
+async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path, seed: Option<&ServiceFile>) -> Result<(), Error> {
     let mut path = PathBuf::new();
     for name in subpath {
         path.push(name);
@@ -53,7 +55,12 @@ async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path) -> Result<(
             let parent = access.read(path.parent().unwrap_or(Path::new("")), HEADER_BYTES).await?;
             let parent = parent.and_then(|tree| tree.entries.into_iter().next());
             let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
-            let header = archive::header(EntryType::Directory, owner.unwrap_or((0, 0)), 0o755);
+            let header = match seed.filter(|_| path == subpath) {
+                Some(seed) => {
+                    archive::header(EntryType::Directory, (seed.user_id.into(), seed.group_id.into()), seed.mode)
+                }
+                None => archive::header(EntryType::Directory, owner.unwrap_or((0, 0)), 0o755),
+            };
             access.write(vec![Entry { path: path.clone(), header, data: Vec::new() }]).await?;
             continue;
         };

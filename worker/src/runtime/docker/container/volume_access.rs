@@ -169,14 +169,6 @@ impl VolumeAccess<'_> {
         }
     }
 
-    /// Returns the directory that contains this one; `None` if this is the whole volume.
-    pub(super) async fn parent(&self) -> Result<Option<Entry>, Error> {
-        let Some(subpath) = self.location.subpath.parent() else { return Ok(None) };
-        let location = Location { subpath: subpath.to_owned(), ..self.location.clone() };
-        let outer = VolumeAccess { runtime: self.runtime, location: &location, container: self.container.clone() };
-        outer.root().await
-    }
-
     /// Returns the directory itself, without its contents.
     pub(super) async fn root(&self) -> Result<Option<Entry>, Error> {
         Ok(self.read(Path::new(""), HEADER_BYTES).await?.and_then(|tree| tree.entries.into_iter().next()))

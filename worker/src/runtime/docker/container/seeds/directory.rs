@@ -157,8 +157,7 @@ impl<'a> Directory<'a> {
             entries.push(self.list_entry(&List::default().after(seed, &Outcome::default()))?);
         } else if let Some(root) = self.access.root().await? {
             // Without a list, each start comes here until the program writes a file.
-            let parent = self.access.parent().await?;
-            if !seed.replaces_access(Access::of(&root), parent.as_ref().map(Access::of)) {
+            if !seed.replaces_access(Access::of(&root)) {
                 return Ok(());
             }
         }

@@ -226,13 +226,11 @@ impl Seed {
     }
 
     /// Whether a seed without files sets the owner and the mode of an empty directory. Those that a task has set stay.
-    pub(super) fn replaces_access(&self, present: Access, parent: Option<Access>) -> bool {
-        // A subpath is created with the owner of its parent.
-        let is_inherited = parent.is_some_and(|parent| present == Access { owner: parent.owner, ..Access::DEFAULT });
+    pub(super) fn replaces_access(&self, present: Access) -> bool {
         // A task that runs as the seed's owner needs the directory back, as in the rollback of a correction.
         let user = Access::of(&self.entries[0]).owner.0;
         let is_needed = user != 0 && self.task_user == Some(user) && present.owner.0 != user;
-        present == Access::DEFAULT || is_inherited || is_needed || self.intent == Intent::Owners
+        present == Access::DEFAULT || is_needed || self.intent == Intent::Owners
     }
 
     /// Whether a revision in a list is this one.

@@ -168,11 +168,9 @@ fn a_list_of_format_13_is_read_and_stays_readable() {
 fn an_empty_directory_gets_its_first_owner_and_keeps_a_later_one() {
     let of = |user| Access { owner: (user, user), ..Access::DEFAULT };
     let mut empty = Seed { entries: vec![of(1000).entry("", EntryType::Directory, Vec::new())], ..seed("") };
-    assert!(empty.replaces_access(of(0), None));
-    assert!(empty.replaces_access(of(33), Some(of(33))));
-    assert!(!empty.replaces_access(of(472), None));
-    assert!(!empty.replaces_access(of(472), Some(of(33))));
+    assert!(empty.replaces_access(of(0)));
+    assert!(!empty.replaces_access(of(472)));
     empty.task_user = Some(1000);
-    assert!(empty.replaces_access(of(472), None));
-    assert!(!empty.replaces_access(Access { mode: 0o777, ..of(1000) }, None));
+    assert!(empty.replaces_access(of(472)));
+    assert!(!empty.replaces_access(Access { mode: 0o777, ..of(1000) }));
 }
