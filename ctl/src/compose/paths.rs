@@ -19,7 +19,7 @@ use goat_proto::v1;
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
 use super::ignored::Ignored;
-use super::seeds::{Destination, Seeds, SentDirectory};
+use super::seeds::{Destination, Seeds, SentDirectory, import_hint};
 use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
@@ -137,7 +137,8 @@ fn classify_inner(
     if target.has_subpaths && !is_whole_project {
         if is_written && !has_outer_volume && !has_files && archive::has_files(path, None) {
             field.warn(format!(
-                "starts empty, since git ignores the files in {relative}; `goatctl volume import {volume} {} --force` brings them", outer.relative
+                "starts empty, since git ignores the files in {relative}; to bring them, use {}",
+                import_hint(volume, &outer.relative)
             ));
         }
         return Some(part);
@@ -219,7 +220,8 @@ fn warn_about_unused_volume(used: &str, one: &ProjectPath<'_>, context: &Context
     if let Some(other) = names.iter().find(|name| *name != used && context.target.data.contains(*name)) {
         field.warn(format!(
             "{relative} uses the volume {used}, not {other}; if that has the right data, run `goatctl volume export {other} \
-             FILE.tar` and `goatctl volume import {used} FILE.tar --force`; otherwise remove it"
+             FILE.tar` and {}; otherwise remove {other}",
+import_hint(used, "FILE.tar")
         ));
     }
 }

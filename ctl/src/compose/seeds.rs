@@ -184,12 +184,14 @@ impl<'a> Seeds<'a> {
         let ProjectPath { field, path, relative, .. } = one;
         field.warn(format!("git ignores {relative}, so its changes are not sent; {}", remedy(relative)));
         // An interrupted first `apply` looks like the removal of a writer, whose data must not get local files.
-        let mut mounts = self.target.current.iter().flat_map(|spec| &spec.mounts);
-        let has_writer = mounts.any(|it| it.source == volume && it.subpath.is_empty() && !it.read_only);
-        if !has_writer && archive::has_files(path, None) {
+        let mounts = || self.target.current.iter().flat_map(|spec| &spec.mounts).filter(|it| it.source == volume);
+        let has_writer = mounts().any(|it| it.subpath.is_empty() && !it.read_only);
+        // A volume that no service mounts has the data of a removed stack, or of a restore.
+        if mounts().next().is_some() && !has_writer && archive::has_files(path, None) {
             field.warn(format!(
-                "the volume {volume} exists, so it gets none of the files in {relative}; if it is still empty, as after a \
-                 first `apply` that failed, `goatctl volume import {volume} {relative} --force` fills it"
+                "the volume {volume} exists, so it gets none of the files in {relative}; if `goatctl volume ls` shows it \
+                 empty, as after a first `apply` that failed, use {}",
+                import_hint(volume, relative)
             ));
         }
     }
@@ -242,6 +244,11 @@ fn equivalents(dir: &Path, selection: Selection<'_>, packed: &Packed) -> Vec<Vec
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// The command lacks `--force`, so that pasting it destroys nothing.
+pub fn import_hint(volume: &str, source: &str) -> String {
+    format!("`goatctl volume import {volume} {source}`, which needs --force, since it replaces all files of the volume")
 }
 
 fn remedy(relative: &str) -> String {
