@@ -150,12 +150,18 @@ fn classify_inner(
         return None;
     }
     if !is_whole_project {
-        field.warn(format!(
-            "is a volume of its own, so hard links from the rest of {} fail; one volume needs an admin, and `goatctl cluster upgrade`",
-            outer.relative
-        ));
+        warn_about_own_volume(field, &outer.relative, has_outer_volume.then_some(volume.as_str()));
     }
     if is_written { None } else { Some(if has_files { Kind::Copy(copy) } else { Kind::Data(data) }) }
+}
+
+/// `existing` is the volume of the outer directory, in which the inner one may have been a subpath.
+fn warn_about_own_volume(field: &Field<'_>, outer: &str, existing: Option<&str>) {
+    let effect = match existing {
+        Some(volume) => format!("starts with a new volume, although its data may be in {volume}"),
+        None => format!("is a volume of its own, so hard links from the rest of {outer} fail"),
+    };
+    field.warn(format!("{effect}; one volume needs an admin, and `goatctl cluster upgrade`"));
 }
 
 /// Whether a running service has a read-only archive at a target.
