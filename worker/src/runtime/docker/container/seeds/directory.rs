@@ -155,11 +155,11 @@ impl<'a> Directory<'a> {
             // Without a list, the next start would take half a file for data of the program.
             entries.insert(0, self.list_entry(&List::begun(seed))?);
             entries.push(self.list_entry(&List::default().after(seed, &Outcome::default()))?);
-        } else if let Some(root) = self.access.root().await? {
+        } else if let Some(root) = self.access.root().await?
+            && !seed.replaces_access(Access::of(&root))
+        {
             // Without a list, each start comes here until the program writes a file.
-            if !seed.replaces_access(Access::of(&root)) {
-                return Ok(());
-            }
+            return Ok(());
         }
         if entries.is_empty() { Ok(()) } else { self.access.write(entries).await }
     }
