@@ -4,9 +4,10 @@ mod node_data;
 
 use std::collections::BTreeSet;
 
-use goat_core::codec::FORMAT;
+use goat_core::codec::{FORMAT, SAFETY_FORMAT};
 use goat_core::model::volume::FoundVolume;
 use goat_core::model::{Mode, Mount, NodeId, ServiceId, ServiceSpec, TaskState, VolumeOptions};
+use goat_core::orchestrator::Policy;
 use goat_core::state::command::{Action, Answer, Step};
 
 use crate::support::{Leader, W1, data_mount, on_node, roomy, spec};
@@ -73,6 +74,29 @@ fn a_service_finds_its_data_among_the_empty_volumes_of_a_global_reader() {
     }
     assert_eq!(leader.nodes_of(DB), home);
     assert_eq!(leader.reload().rows(), leader.state.rows());
+}
+
+#[test]
+fn an_upgrade_tells_the_copies_of_a_global_reader_from_that_of_the_writer() {
+    for (read_only, untied) in [(true, 2), (false, 0)] {
+        let mut leader = Leader::of_format(SAFETY_FORMAT, Policy::default());
+        leader.nodes(3);
+        leader.start(1, mounting("data", 1));
+        let home = leader.nodes_of(DB);
+        let mut global = ServiceSpec { name: "global".into(), mode: Mode::Global, ..mounting("data", 1) };
+        global.mounts[0].read_only = read_only;
+        leader.start(2, global);
+        leader.start(3, busy_on(&home));
+        leader.done(Action::SetFormat { format: FORMAT });
+        assert_eq!(leader.state.volumes().after(None).filter(|row| row.is_untied).count(), untied);
+        assert_eq!(leader.reload().rows(), leader.state.rows());
+        if read_only {
+            leader.done(Action::RemoveService { id: DB });
+            leader.run_workers();
+            let again = leader.start(4, mounting("data", 1));
+            assert_eq!(leader.nodes_of(again), home);
+        }
+    }
 }
 
 #[test]

@@ -46,6 +46,22 @@ fn only_a_named_node_loses_a_volume_that_has_no_row() {
 }
 
 #[test]
+fn the_only_node_keeps_a_volume_without_a_row_if_force_is_about_a_lost_copy() {
+    let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+    let (restore, import) =
+        (TransferWork::Restore { backup, overwrites: true }, TransferWork::Import { overwrites: true });
+    for (work, name, is_spared) in [(&restore, "data", true), (&restore, "new", false), (&import, "new", true)] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        lose(&mut leader, SOURCE);
+        leader.done(Action::RemoveNode { node: SOURCE });
+        let start = plan_replacement(&leader.state, TRANSFER, name.into(), None, work.clone());
+        leader.done(Action::ChangeTransfers(start.expect("the other node is free")));
+        let spared = spared_volumes(&leader.state, leader.state.transfer(TRANSFER).expect("it has started"));
+        assert_eq!(!spared.is_empty(), is_spared, "{name} {work:?}");
+    }
+}
+
+#[test]
 fn a_copy_that_a_restore_has_set_aside_is_replaced_only_by_name() {
     let mut leader = with_schedule(BackupMethod::Pause);
     leader.done(restore(TARGET, true));
