@@ -61,7 +61,10 @@ fn start(
         | TransferWork::Import { overwrites } => overwrites,
         TransferWork::Backup(_) | TransferWork::Load { .. } => false,
     };
-    let is_chosen_by_user = is_named || state.nodes().len() == 1;
+    // Scripts of 0.2.0 restore over a volume that was made by hand. With one node and no known copy, `--force` can mean no other.
+    let is_unknown = volumes.iter().all(|name| state.volumes().nodes_with(name).next().is_none());
+    let is_implied = matches!(work, TransferWork::Restore { .. }) && state.nodes().len() == 1 && is_unknown;
+    let is_chosen_by_user = is_named || is_implied;
     let is_confirmed = overwrites && is_chosen_by_user && state.format() >= LIVES_FORMAT;
     TransferChange::Start { id, volumes, node, work, is_confirmed }
 }
