@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::apply::{Apply, ApplyResult, check_version};
 use super::command::{Answer, Refusal};
 use super::{State, nodes};
-use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, is_default};
+use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, is_default};
 use crate::model::route::RouteSettingsChange;
 use crate::model::{ClusterId, Version};
 
@@ -107,6 +107,9 @@ pub(super) fn set_format(apply: &mut Apply<'_>, format: u8) -> ApplyResult {
     if reaches(SAFETY_FORMAT) {
         super::task_leases::record_existing(apply);
         super::runs::fix_slots_of_active(apply);
+    }
+    if reaches(LIVES_FORMAT) {
+        super::volumes::mark_copies_of_readers(apply.state, apply.rows);
     }
     apply.scale_leases();
     Ok(Answer::Nothing)

@@ -423,3 +423,32 @@ pub(super) fn record_existing(state: &mut State, rows: &mut Vec<RowChange>) {
         record(state, rows, &task, false);
     }
 }
+
+/// Marks the copies that only untied readers have mounted next to that of a tied writer, when the cluster reaches [`LIVES_FORMAT`].
+/// They do not become spare ones: a task that is no longer known may have written them.
+pub(super) fn mark_copies_of_readers(state: &mut State, rows: &mut Vec<RowChange>) {
+    let mut is_only_read: BTreeMap<(String, NodeId), bool> = BTreeMap::new();
+    let mut with_tied_writer = BTreeSet::new();
+    for task in state.tasks() {
+        let Some(node) = task.node else { continue };
+        for name in volumes_of(state, task) {
+            if state.volumes.get(&name, node).is_none_or(|row| row.is_spare) {
+                continue;
+            }
+            let is_tied = is_bound_to(state, task, &name);
+            let is_writer = writes(state, task, &name);
+            if is_tied && is_writer {
+                with_tied_writer.insert(name.clone());
+            }
+            *is_only_read.entry((name, node)).or_insert(true) &= !is_tied && !is_writer;
+        }
+    }
+    // A transfer has chosen its tasks by the copies in use.
+    with_tied_writer.retain(|name| state.transfer_of(name).is_none());
+    let is_of_reader =
+        |row: &&Volume| with_tied_writer.contains(&row.name) && is_only_read.get(&row.key()) == Some(&true);
+    let copies: Vec<Volume> = state.volumes.after(None).filter(is_of_reader).cloned().collect();
+    for row in copies {
+        put(state, rows, Volume { is_untied: true, ..row });
+    }
+}
