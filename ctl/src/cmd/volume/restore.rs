@@ -1,5 +1,6 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
+use goat_core::model::backup::place_of;
 use goat_core::model::{LifeId, Mode};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
@@ -49,7 +50,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         let volumes = context.client.list_volumes().await?;
         if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
             // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
-            check_dump(&read_store(context, &name, None, store.clone()).await?, lost, &snapshot)?;
+            let backups = read_store(context, &name, None, store.clone()).await?;
+            check_dump(&backups, lost, &snapshot)?;
+            check_last_is_listed(&backups, &row, &store, &snapshot)?;
             check_empty_start(lost, &volumes, force)?;
             check_wants_task(context, lost).await?;
             start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
@@ -242,6 +245,26 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
     Ok(())
 }
 
+/// Refuses a store that has neither the last backup nor a later one, as the node would after the empty start.
+fn check_last_is_listed(backups: &[Backup], row: &VolumeBackups, store: &BackupStore, id: &str) -> Result<(), Failure> {
+    let VolumeBackups { volume, last_snapshot, last_at_ms, .. } = row;
+    let known = row.settings.as_ref().and_then(|settings| settings.store.as_ref());
+    let is_same_store = known.is_some_and(|known| place_of(&known.repository) == place_of(&store.repository));
+    // A backup gets another id when its tags change.
+    let is_recent = |it: &Backup| {
+        it.time.parse::<jiff::Timestamp>().is_ok_and(|at| at.as_millisecond().unsigned_abs() >= *last_at_ms)
+    };
+    let is_listed = backups.iter().any(|it| it.id.starts_with(last_snapshot.as_str()) || is_recent(it));
+    if !id.is_empty() || !is_same_store || is_listed {
+        return Ok(());
+    }
+    let text = format!("the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store");
+    Err(Failure::failed(text).with_hint(format!(
+        "if the store is a directory, that backup may be on the lost node; `goatctl volume backups {volume}` lists the older \
+         ones, and --backup ID restores one"
+    )))
+}
+
 /// Gives up a lost copy and those on removed nodes, and waits until its services run with an empty one.
 async fn start_empty(
     context: &CommandContext,
@@ -312,6 +335,25 @@ mod tests {
         let volumes = [Volume { name: "s__data.up".into(), services: vec!["s-web".into()], ..Volume::default() }];
         for (name, expected) in [("s__copy.up", Some("s__data.up")), ("s__data.up", None), ("s_up", None)] {
             assert_eq!(mounted_instead(&volumes, name).as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_store_without_the_last_backup_is_refused_before_the_empty_start() {
+        let store = |path: &str| BackupStore { repository: path.into(), ..BackupStore::default() };
+        let settings = Some(goat_proto::v1::BackupSettings { store: Some(store("/b")), ..Default::default() });
+        let row = VolumeBackups { settings, last_snapshot: "bb".into(), last_at_ms: 5_000, ..Default::default() };
+        for (listed, second, path, wanted, is_accepted) in [
+            ("aa11", 1, "/b/", "", false),
+            ("aa11", 1, "/b", "aa", true),
+            ("aa11", 1, "/other", "", true),
+            ("bb11", 1, "/b", "", true),
+            ("cc11", 9, "/b", "", true),
+        ] {
+            let backups =
+                [Backup { id: listed.into(), time: format!("1970-01-01T00:00:0{second}Z"), ..Backup::default() }];
+            let verdict = check_last_is_listed(&backups, &row, &store(path), wanted);
+            assert_eq!(verdict.is_ok(), is_accepted, "{listed} {path} {wanted}");
         }
     }
 
