@@ -262,6 +262,29 @@ mod tests {
     }
 
     #[test]
+    fn an_archive_whose_files_would_land_too_deep_is_refused() {
+        let copy = |names: &str| {
+            let mut builder = Builder::new(Vec::new());
+            for name in names.split_whitespace() {
+                let mut header = Header::new_gnu();
+                header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+                header.set_entry_type(if name.ends_with('/') { EntryType::Directory } else { EntryType::Regular });
+                header.set_size(0);
+                header.set_cksum();
+                builder.append(&header, io::empty()).expect("added");
+            }
+            copy_archive(&builder.into_inner().expect("finished")[..], io::sink())
+        };
+        for names in ["data/ data/db", "/data/ /data/app/db", "./data/db", "data/", "._data data/ data/db"] {
+            let error = copy(names).expect_err(names);
+            assert!(error.to_string().contains("in its directory \"data\""), "{names}: {error}");
+        }
+        for names in ["", "db", "./ ./data/ ./data/db", "data/db log", "data/db logs/1", "./GNUSparseFile.7/db"] {
+            copy(names).expect(names);
+        }
+    }
+
+    #[test]
     fn an_archive_is_copied_whole_and_refused_wherever_it_is_cut() {
         let mut builder = Builder::new(Vec::new());
         for name in ["a", "b"] {
