@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Archive, Builder, Entry, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -136,14 +136,50 @@ impl Source {
     }
 }
 
-/// Fails unless the archive has its end. tar accepts one that is cut between two files.
+/// Where the entries of an archive are, of those read so far.
+enum Layout {
+    Empty,
+    /// All are in this directory, as after `tar -c /data`. A task would not find them, and start without data.
+    Wrapped(PathBuf),
+    /// The archive has the entry `./`, a file in its root, or several directories there.
+    Rooted,
+}
+
+impl Layout {
+    fn with_entry(self, entry: &Entry<'_, impl Read>) -> io::Result<Self> {
+        let path = entry.path()?;
+        let kind = entry.header().entry_type();
+        let mut names = path.components().filter(|part| matches!(part, Component::Normal(_)));
+        let Some(first) = names.next() else { return Ok(Self::Rooted) };
+        let first = Path::new(first.as_os_str());
+        // git and macOS add entries that only describe others.
+        if kind.is_pax_global_extensions() || first.to_string_lossy().starts_with("._") {
+            return Ok(self);
+        }
+        // GNU tar names a file with holes as if it were in a directory.
+        let is_directory =
+            (kind.is_dir() || names.next().is_some()) && !first.to_string_lossy().starts_with("GNUSparseFile.");
+        Ok(match self {
+            Self::Empty if is_directory => Self::Wrapped(first.to_owned()),
+            Self::Wrapped(dir) if dir.as_path() == first => Self::Wrapped(dir),
+            Self::Empty | Self::Wrapped(_) | Self::Rooted => Self::Rooted,
+        })
+    }
+}
+
+/// Fails unless the archive has the root of a volume, and its end. tar accepts one that is cut between two files.
 fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
     let mut copy = Tee { input, output, has_ended: false };
-    let read = Archive::new(&mut copy).entries()?.try_for_each(|entry| entry.map(drop));
+    let read = Archive::new(&mut copy).entries()?.try_fold(Layout::Empty, |layout, entry| layout.with_entry(&entry?));
     if copy.has_ended {
         return Err(io::Error::other("the archive is incomplete: it ends before its last block"));
     }
-    read?;
+    if let Layout::Wrapped(dir) = read? {
+        return Err(io::Error::other(format!(
+            "all files of the archive are in its directory {dir:?}, where a task may not look for them; unpack it with `sudo tar \
+             --numeric-owner -xf FILE`, and import the output of `sudo tar -C DIR -c .`, where DIR is to be the root of the volume"
+        )));
+    }
     // tar would ignore the rest without a word.
     for (count, byte) in io::BufReader::new(copy).bytes().enumerate() {
         if count > MAX_PADDING_BYTES {
