@@ -109,7 +109,9 @@ async fn clean_up_after(job: &Job<'_>, restic: &Restic<'_>, backup: &BackupOrder
         return error;
     }
     job.note("deleting its data from the full store");
-    let is_freed = !backup.is_store_read && restic.free_unused(FREE_TIMEOUT).await.is_ok();
+    // Traffic must not stretch this limit.
+    let freeing = tokio::time::timeout(FREE_TIMEOUT, restic.free_unused(FREE_TIMEOUT));
+    let is_freed = !backup.is_store_read && matches!(freeing.await, Ok(Ok(())));
     let remedy = if is_freed {
         "add space, or delete backups with `restic forget --prune ID`"
     } else {

@@ -18,6 +18,7 @@
 //! its input for the end of a dump.
 
 mod damage;
+mod deadline;
 mod messages;
 pub(super) mod process;
 pub(super) mod snapshot;

@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
+use super::deadline::{Deadline, SAMPLE_INTERVAL, bytes_read_by};
 use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
@@ -114,29 +115,39 @@ impl Process {
     }
 
     /// Reads the output until its end. `read` gets each line, and returns whether it shows progress, which renews the time limit.
-    /// May be dropped and called again.
+    /// Traffic stretches the limit: see [`Deadline`]. May be dropped and called again.
     pub async fn follow(&mut self, limit: Duration, mut read: impl FnMut(&str) -> bool) -> Result<(), Error> {
         let repository = self.repository().to_owned();
         let child = self.child.as_mut().expect("only `drop` takes it");
+        let id = child.id();
         let mut lines = BufReader::new(child.stdout.as_mut().expect("it is piped")).lines();
         let stderr = child.stderr.as_mut().expect("it is piped");
         let mut buffer = [0; 4_096];
-        let mut deadline = Instant::now() + limit;
+        let mut deadline = Deadline::new(limit, Instant::now());
+        let mut sample_at = Instant::now() + SAMPLE_INTERVAL;
         let mut is_open = [true; 2];
         while is_open.contains(&true) {
             tokio::select! {
                 line = lines.next_line(), if is_open[0] => match line? {
-                    Some(line) if read(&line) => deadline = Instant::now() + limit,
+                    Some(line) if read(&line) => deadline = Deadline::new(limit, Instant::now()),
                     line => is_open[0] = line.is_some(),
                 },
                 bytes = stderr.read(&mut buffer), if is_open[1] => {
                     let bytes = bytes?;
-                    self.errors.add(&self.messages.decode(&buffer[..bytes]));
+                    let messages = self.messages.decode(&buffer[..bytes]);
+                    deadline.add_errors(&messages);
+                    self.errors.add(&messages);
                     self.damage.add(&buffer[..bytes]);
                     is_open[1] = bytes > 0;
                 }
-                () = sleep_until(deadline) => {
-                    let text = format!("the store {repository} has not answered for {} s. {}", limit.as_secs(), self.errors.text());
+                () = sleep_until(sample_at) => {
+                    sample_at = Instant::now() + SAMPLE_INTERVAL;
+                    if let Some(bytes) = id.and_then(bytes_read_by) {
+                        deadline.add_sample(bytes, Instant::now());
+                    }
+                }
+                () = sleep_until(deadline.at()) => {
+                    let text = format!("the store {repository} {}. {}", deadline.problem(), self.errors.text());
                     return Err(Error::permanent(text.trim_end()));
                 }
             }

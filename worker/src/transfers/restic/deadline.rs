@@ -1,0 +1,98 @@
+//! Tells a slow store from one that does not answer.
+//!
+//! restic's status stands still while it uploads, and most commands have none. The bytes that it reads show both directions: it uploads
+//! from temporary files. Those that it writes would include the status itself.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The bytes between two samples that count as traffic. The renewal of a lock takes fewer.
+const MIN_TRAFFIC_BYTES: u64 = 32 << 10;
+/// Traffic alone stretches a time limit at most so many times. restic's client for S3 repeats requests without a report.
+const MAX_STRETCH: u32 = 15;
+/// A part of restic's report of a request that it repeats.
+const RETRY: &str = "returned error, retrying";
+
+/// The time at which a restic is given up.
+#[derive(Debug)]
+pub(super) struct Deadline {
+    limit: Duration,
+    progress_at: Instant,
+    traffic_at: Instant,
+    /// `None` before the first sample, so that the files which restic reads at its start do not count.
+    read_bytes: Option<u64>,
+    /// Whether the traffic may be the same data again.
+    has_retried: bool,
+}
+
+/// Returns the bytes that a process has read from files, pipes and sockets, if the kernel counts them.
+pub(super) fn bytes_read_by(process_id: u32) -> Option<u64> {
+    let counters = std::fs::read_to_string(format!("/proc/{process_id}/io")).ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("rchar: "))?.parse().ok()
+}
+
+impl Deadline {
+    pub const fn new(limit: Duration, now: Instant) -> Self {
+        Self { limit, progress_at: now, traffic_at: now, read_bytes: None, has_retried: false }
+    }
+
+    pub fn at(&self) -> Instant {
+        (self.traffic_at + self.limit).min(self.progress_at + self.limit * MAX_STRETCH)
+    }
+
+    pub fn add_errors(&mut self, lines: &[u8]) {
+        self.has_retried |= String::from_utf8_lossy(lines).contains(RETRY);
+    }
+
+    pub fn add_sample(&mut self, read_bytes: u64, now: Instant) {
+        let before = self.read_bytes.replace(read_bytes).unwrap_or(read_bytes);
+        if read_bytes >= before + MIN_TRAFFIC_BYTES && !self.has_retried {
+            self.traffic_at = now;
+        }
+    }
+
+    /// Says what is wrong with the store once the time has ended.
+    pub fn problem(&self) -> String {
+        if self.at() < self.traffic_at + self.limit {
+            format!("is too slow: restic has reported no progress for {} s", (self.limit * MAX_STRETCH).as_secs())
+        } else {
+            format!("has not answered for {} s", self.limit.as_secs())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `read_bytes` gets the seconds since the start.
+    fn end_of(errors: &str, read_bytes: impl Fn(u64) -> u64) -> String {
+        let start = Instant::now();
+        let mut deadline = Deadline::new(Duration::from_secs(120), start);
+        deadline.add_errors(errors.as_bytes());
+        let mut elapsed = SAMPLE_INTERVAL;
+        while start + elapsed < deadline.at() {
+            deadline.add_sample(read_bytes(elapsed.as_secs()), start + elapsed);
+            elapsed += SAMPLE_INTERVAL;
+        }
+        format!("{}: {}", elapsed.as_secs(), deadline.problem())
+    }
+
+    #[test]
+    fn the_time_limit_counts_from_the_last_traffic() {
+        assert_eq!(end_of("", |seconds| seconds.min(600) * 100_000), "720: has not answered for 120 s");
+        assert_eq!(end_of("", |seconds| 1_000_000 + seconds * 1_000), "120: has not answered for 120 s");
+    }
+
+    #[test]
+    fn a_store_that_is_retried_for_ever_is_given_up() {
+        let retry = "Save(<data/1f>) returned error, retrying after 1s: 500";
+        assert_eq!(end_of(retry, |seconds| seconds * 100_000), "120: has not answered for 120 s");
+        assert_eq!(
+            end_of("", |seconds| seconds * 100_000),
+            "1800: is too slow: restic has reported no progress for 1800 s"
+        );
+    }
+}
