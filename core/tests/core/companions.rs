@@ -96,7 +96,7 @@ fn an_owner_stays_with_the_path_of_its_follower_after_an_update_and_after_failur
     assert_eq!(leader.newest(vpn, 1).node, Some(SOURCE));
     for _ in 0..3 {
         leader.fail(leader.newest(vpn, 1).id, "exit");
-        leader.run_workers_after(60_000);
+        leader.run_workers_for(20_000, 5_000);
         assert_eq!(leader.newest(vpn, 1).node, Some(SOURCE));
     }
 }

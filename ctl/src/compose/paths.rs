@@ -227,7 +227,7 @@ fn warn_about_unused_volume(used: &str, one: &ProjectPath<'_>, context: &Context
         field.warn(format!(
             "{relative} uses the volume {used}, not {other}; if that has the right data, run `goatctl volume export {other} \
              FILE.tar` and {}; otherwise remove {other}",
-import_hint(used, "FILE.tar")
+            import_hint(used, "FILE.tar")
         ));
     }
 }
