@@ -14,9 +14,10 @@ from support.site import FIRST_LINE, Site, deployed_site, site_cluster
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "restic")]
 
-# The commands of docs/moving-data.md.
+# The commands of docs/backups.md.
 DUMP = "pg_dump -U postgres -Fc app"
 LOAD = "pg_restore -U postgres -d app --clean --if-exists --single-transaction"
+REPLACING_LOAD = 'sh -c "dropdb -U postgres --force --if-exists app && pg_restore -U postgres -d postgres --create --exit-on-error"'
 
 
 @pytest.fixture(scope="module")
@@ -98,6 +99,11 @@ def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, c
 
     assert site.row_counts() == rows
     assert site.upload_checksums() == uploads
+    expect(site.page(path), "<h1>A saved page</h1>")
+
+    site.query("CREATE TABLE of_a_later_migration (page integer REFERENCES wagtailcore_page)")
+    cluster.goatctl("volume", "restore", "site_pgdata", "--force", "--monitor", "0", "--load", REPLACING_LOAD)
+    assert site.row_counts() == rows
     expect(site.page(path), "<h1>A saved page</h1>")
 
     # psql skips each table that exists, and ends with 0.
