@@ -358,6 +358,14 @@ mod tests {
     }
 
     #[test]
+    fn two_lost_volumes_with_dumps_do_not_only_point_at_each_other() {
+        let volumes =
+            ["a", "b"].map(|name| Volume { name: name.into(), services: vec!["db".into()], ..Volume::default() });
+        let refusal = check_empty_start(&volumes[0], &volumes, true).unwrap_err().to_string();
+        assert!(refusal.contains("rm b --forget`, repeat this command, and then restore b"), "{refusal}");
+    }
+
+    #[test]
     fn only_copies_on_members_hold_up_a_dump() {
         let copy = |node: &str, state: &str| Volume {
             name: "data".into(),
