@@ -200,7 +200,9 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             "a task can load the dump only with its other volume {other}, which is lost too"
         ))
         .with_hint(format!(
-            "first run `goatctl volume restore {other} --force`, or `goatctl volume rm {other} --forget`"
+            "if `goatctl volume backups {other}` lists backups of files, first run `goatctl volume restore {other} --force`; \
+             otherwise it must start empty too: run `goatctl volume rm {other} --forget`, repeat this command, and then restore \
+             {other} if it has a dump"
         )));
     }
     Ok(())
