@@ -138,8 +138,19 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         has_load_command: true,
     };
     let started = client.unary(request, TransfersClient::back_up_volume).await?;
-    transfer::finish(context, started, &args.wait).await?;
+    transfer::finish(context, started, &args.wait).await.map_err(|it| with_needed_options(it, is_same))?;
     if args.wait.wait.detach { Ok(()) } else { warn_about_unstored(client, &name, &settings).await }
+}
+
+/// The commands in a node's error rely on stored options, which a failed backup does not leave.
+fn with_needed_options(failure: Failure, is_store_known: bool) -> Failure {
+    if is_store_known || !failure.message.contains("--confirm`") {
+        return failure;
+    }
+    failure.with_hint(
+        "those commands need your options again: give the restore the same --store, --password-secret and \
+         --credentials-secret, and --load for a dump; to confirm, repeat this whole command with --confirm",
+    )
 }
 
 async fn forget(context: &CommandContext, args: &BackupArgs) -> Result<(), Failure> {
@@ -416,6 +427,16 @@ mod tests {
         let has_operator = |line| shell_operator(&shlex::split(line).expect("its quotes are closed")).is_some();
         assert!(["a && b", "a |b", "a; b", "a >f", "sh -c a 2>&1"].into_iter().all(has_operator));
         assert!(!["sh -c 'a && b;'", "a --where=id>5", "a db?b&c"].into_iter().any(has_operator));
+    }
+
+    #[test]
+    fn the_ways_out_of_a_refused_first_backup_name_their_options() {
+        let refusal = goat_core::model::backup::empty_start_text("data");
+        let has_hint = |text: &str, is_known| {
+            with_needed_options(Failure::failed(text.to_owned()), is_known).to_string().contains("--store")
+        };
+        assert!(has_hint(&refusal, false));
+        assert!(!has_hint(&refusal, true) && !has_hint("wrong password", false));
     }
 
     #[test]
