@@ -1,6 +1,6 @@
 //! Compares the data that the services of a plan will find with the data that they have now. Does no I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use flate2::read::GzDecoder;
@@ -29,10 +29,7 @@ impl Comparison<'_> {
         // The steps of `pre_start` repeat the mounts of their owner, which comes first.
         let mut reported = BTreeSet::new();
         for spec in self.planned.iter().filter_map(PlannedService::new_spec) {
-            let Some(before) = self.spec_before(spec) else {
-                self.warn_about_new_volumes(spec, findings);
-                continue;
-            };
+            let Some(before) = self.spec_before(spec) else { continue };
             if before.name != spec.name && before.replicas() != spec.replicas() && has_same_program(before, spec) {
                 let (old, new) = (&before.name, &spec.name);
                 findings.warn(format!(
@@ -52,6 +49,7 @@ impl Comparison<'_> {
                 }
             }
         }
+        self.warn_about_new_volumes(findings);
         self.warn_about_missing_sources(findings);
     }
 
@@ -170,20 +168,25 @@ impl Comparison<'_> {
 
     /// A new service has no mount to compare with. Names the volumes that it may be meant to have, as after `stack rm`, or
     /// after the stack has got another name.
-    fn warn_about_new_volumes(&self, spec: &ServiceSpec, findings: &mut Findings) {
-        for mount in binding_mounts(spec).filter(|mount| self.known.lacks(mount, spec)) {
-            let mut earlier: BTreeSet<String> = self.unused_volumes_like(mount).cloned().collect();
-            for twin in self.current.iter().map(|now| &now.spec).filter(|other| is_twin(other, spec)) {
-                let its = mount_at(twin, &mount.target).filter(|its| self.known.has(its, twin));
-                earlier.extend(its.map(|its| source_of(its, twin)));
+    fn warn_about_new_volumes(&self, findings: &mut Findings) {
+        let mut candidates: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        let specs = self.planned.iter().filter_map(PlannedService::new_spec);
+        for spec in specs.filter(|spec| self.spec_before(spec).is_none()) {
+            for mount in binding_mounts(spec).filter(|mount| self.known.lacks(mount, spec)) {
+                let earlier = candidates.entry(source_of(mount, spec)).or_default();
+                earlier.extend(self.unused_volumes_like(mount).cloned());
+                for twin in self.current.iter().map(|now| &now.spec).filter(|other| is_twin(other, spec)) {
+                    let its = mount_at(twin, &mount.target)
+                        .filter(|its| self.known.has(its, twin) && volume_key(its, twin) == volume_key(mount, spec));
+                    earlier.extend(its.map(|its| source_of(its, twin)));
+                }
             }
-            if !earlier.is_empty() {
-                findings.warn(format!(
-                    "the volume {} is new and starts empty; if it should have the data of {}, mount a volume with that `name`",
-                    source_of(mount, spec),
-                    list(earlier)
-                ));
-            }
+        }
+        for (name, earlier) in candidates.into_iter().filter(|(_, earlier)| !earlier.is_empty()) {
+            findings.warn(format!(
+                "the volume {name} is new and starts empty; if it should have the data of {}, mount a volume with that `name`",
+                list(earlier)
+            ));
         }
     }
 
@@ -204,6 +207,14 @@ impl Comparison<'_> {
         let is_alike = move |name: &str| is_of_stack(name) || key.is_some_and(|key| name.ends_with(key));
         self.known.0.iter().filter(move |name| !name.starts_with('/') && is_alike(name) && !is_mounted(name))
     }
+}
+
+/// Returns the part of a volume's name that stays when its stack gets another name.
+fn volume_key<'a>(mount: &'a Mount, spec: &ServiceSpec) -> Option<&'a str> {
+    let stack = spec.labels.get(STACK_LABEL)?;
+    let (start, key) = mount.source.split_at_checked(stack.len())?;
+    // A project directory has either kind of volume, depending on whether it has files.
+    (start.replace('_', "-") == *stack).then(|| key.trim_start_matches("__copy").trim_start_matches("__data"))
 }
 
 /// Whether two services have versions of one image. An image that is built has the name of its service.
