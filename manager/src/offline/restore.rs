@@ -54,6 +54,7 @@ pub struct RestoreSummary {
     cluster: ClusterId,
     removed: Vec<Manager>,
     jobs: AffectedJobs,
+    merged_directories: Vec<String>,
 }
 
 /// Creates a cluster of one manager from the file. `client`: the file for the first user's credentials.
@@ -68,6 +69,7 @@ pub async fn restore(manager: &NewManager, file: &Path, client: &Path) -> anyhow
     ensure_no_manager_runs(&loaded.state, cluster).await?;
     let removed = loaded.state.managers().filter(|manager| manager.is_member()).cloned().collect();
     let jobs = AffectedJobs::of(&loaded.state, clock::now_ms());
+    let merged_directories = merged_directories(&loaded.state);
     let (state, head) = (loaded.state, loaded.header);
     let (dir, member) = (manager.data_dir.clone(), manager.clone());
     let (rows, applied) = (loaded.rows, EntryId { term: head.term, index: head.index });
@@ -89,7 +91,20 @@ pub async fn restore(manager: &NewManager, file: &Path, client: &Path) -> anyhow
         write_credentials(security, own.identity, &manager.data_dir, client)?;
     }
     let (name, file) = (manager.name.clone(), file.to_path_buf());
-    Ok(RestoreSummary { file, head, own: own.identity.id, name, cluster, removed, jobs })
+    Ok(RestoreSummary { file, head, own: own.identity.id, name, cluster, removed, jobs, merged_directories })
+}
+
+/// Names the writable volumes that get files of a project. Their nodes take an earlier revision for a rollback.
+fn merged_directories(state: &State) -> Vec<String> {
+    let mut names = Vec::new();
+    for spec in state.services().map(|service| &service.spec) {
+        for mount in spec.mounts.iter().filter(|mount| !mount.read_only) {
+            if spec.files.iter().any(|file| file.is_archive && file.target == mount.target) {
+                names.push(format!("{:?} of {}", mount.target, spec.name));
+            }
+        }
+    }
+    names
 }
 
 fn load(path: &Path, is_plaintext: bool) -> anyhow::Result<LoadedSnapshot> {
@@ -226,6 +241,13 @@ impl fmt::Display for RestoreSummary {
             writeln!(f, "removed:      manager {} (number {}) at {}, permanently", old.name, old.id, old.address)?;
         }
         write!(f, "{}", self.jobs)?;
+        for directory in &self.merged_directories {
+            writeln!(
+                f,
+                "warning:      files that a later `apply` has sent to {directory} are rolled back. What the program has\n\
+                 \x20             written into them goes to .goat-kept there; copy it back after you have repeated that `apply`"
+            )?;
+        }
         write!(
             f,
             "lost:         all later changes. Tasks that workers still run continue if a service needs them, and are stopped\n\
