@@ -137,6 +137,13 @@ fn a_dump_with_another_command_does_not_hide_the_failure_of_the_schedule() {
 }
 
 #[test]
+fn a_secret_of_backups_names_the_option_that_replaces_it() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    let remove = FileChange::Remove { kind: FileKind::Secret, name: "password".into(), force: false };
+    assert!(leader.refused(Action::ChangeFiles(remove)).to_string().contains("backup data --password-secret NEW"));
+}
+
+#[test]
 fn the_password_of_backups_cannot_be_removed() {
     let mut leader = with_schedule(BackupMethod::Stop);
     let remove =
