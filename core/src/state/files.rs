@@ -144,9 +144,10 @@ fn create_file(apply: &mut Apply<'_>, file: &StoredFile) -> ApplyResult {
     check_generation(apply, file.key_generation)?;
     let (kind, name) = (file.kind, &file.name);
     if kind != FileKind::Registry && apply.state.file(kind, name).is_some() {
+        let how = removal::replacement_in_backups(apply.state, kind, name)
+            .unwrap_or_else(|| format!("replace it with `goatctl service update --{kind}-rm {name} --{kind}-add ...`"));
         let what = format!(
-            "a {kind} named {name} exists already, and its content cannot change: create one with another name, and \
-             replace it with `goatctl service update --{kind}-rm {name} --{kind}-add ...`"
+            "a {kind} named {name} exists already, and its content cannot change: create one with another name, and {how}"
         );
         return Err(Refusal::Impossible { what });
     }

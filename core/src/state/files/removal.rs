@@ -7,6 +7,7 @@
 //! | an unfinished update, or the revision that its failure restores | refused | refused |
 //! | another earlier revision | needs `force` | removed |
 
+use crate::codec::LIVES_FORMAT;
 use crate::model::file::login_names;
 use crate::model::text::list;
 use crate::model::{Driver, FileKind, PullPolicy, ServiceSpec};
@@ -31,15 +32,32 @@ fn uses(state: &State, spec: &ServiceSpec, kind: FileKind, name: &str) -> bool {
     spec.driver == Driver::Docker && spec.pull != PullPolicy::Never && stored.next().is_some_and(|login| login == name)
 }
 
+/// Says how the backups that use a secret get another one.
+pub(super) fn replacement_in_backups(state: &State, kind: FileKind, name: &str) -> Option<String> {
+    if kind != FileKind::Secret || state.format() < LIVES_FORMAT {
+        return None;
+    }
+    let volume = state.volume_saved_with(name)?;
+    let role =
+        if state.backups_of(volume)?.settings.store.password_secret == name { "password" } else { "credentials" };
+    Some(format!(
+        "name that as `{role}_secret` in the stack's file, or run `goatctl volume backup {volume} --{role}-secret NEW`, \
+         with --schedule again if it has one"
+    ))
+}
+
 /// Returns the reason why the file must stay.
 pub(super) fn obstacle(state: &State, kind: FileKind, name: &str, force: bool) -> Option<String> {
     if kind == FileKind::Registry {
         return login_obstacle(state, name, force);
     }
     if let Some(volume) = state.volume_saved_with(name).filter(|_| kind == FileKind::Secret) {
+        let other_way = replacement_in_backups(state, kind, name)
+            .map(|how| format!("; if it is wrong, create one with another name instead, and {how}"))
+            .unwrap_or_default();
         return Some(format!(
             "secret {name} opens the backups of the volume {volume}; keep a copy of it, and then run `goatctl volume backup \
-             {volume} --forget`"
+             {volume} --forget`{other_way}"
         ));
     }
     let users: Vec<&Service> = state.services_needing(kind, name).collect();
