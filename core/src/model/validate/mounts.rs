@@ -106,7 +106,7 @@ mod tests {
             validate(&ServiceSpec { mounts: vec![mount], ..ServiceSpec::default() }).is_ok()
         };
         assert!(is_valid("data", "media/films") && !is_valid("/srv", "media"));
-        for subpath in ["/media", "..", "a/../..", "a//b", "a/", "."] {
+        for subpath in ["/media", "..", "a/../..", "a//b", "a/", ".", "s{{.Task.Slot}}"] {
             assert!(!is_valid("data", subpath), "{subpath}");
         }
     }

@@ -3,10 +3,10 @@
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{Mode, RestartCondition, ServiceId, ServiceSpec};
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::blocker;
+use goat_core::volumes::transfers::{blocker, command_task};
 
 use super::backups::store;
-use super::{DB, SOURCE, TRANSFER, advance_to, report, running};
+use super::{DB, SOURCE, TRANSFER, advance_to, phase, report, running};
 use crate::support::{Leader, Registration, plain_spec, restarting};
 use crate::volumes::mounting;
 
@@ -90,4 +90,47 @@ fn a_load_waits_for_a_step_that_runs() {
     leader.update(step, |spec| spec.mode = Mode::Replicated { replicas: 0 });
     leader.run_workers();
     assert_eq!(awaited(&leader), None);
+}
+
+fn reader() -> ServiceSpec {
+    let mut spec = ServiceSpec { name: "reader".into(), ..mounting("data", 1) };
+    spec.mounts[0].read_only = true;
+    spec
+}
+
+#[test]
+fn a_load_runs_in_the_writing_server_or_nowhere() {
+    let mut leader = running(mounting("data", 1));
+    start_step(&mut leader);
+    leader.start(4, reader());
+    request_load(&mut leader);
+    let chosen = |leader: &Leader| Some(command_task(&leader.state, leader.state.transfer(TRANSFER)?)?.ok()?.service);
+    assert_eq!(chosen(&leader), Some(DB));
+    leader.update(DB, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    leader.run_workers();
+    assert_eq!(chosen(&leader), None);
+}
+
+#[test]
+fn a_load_fails_if_no_task_can_write_the_volume() {
+    let mut leader = running(reader());
+    request_load(&mut leader);
+    report(&mut leader, Ok(()));
+    assert_eq!(phase(&leader), TransferPhase::Failed);
+}
+
+#[test]
+fn a_load_waits_for_a_migration_unless_it_runs_there() {
+    let mut migration =
+        restarting(RestartCondition::No, ServiceSpec { name: "shop-migrate".into(), ..mounting("data", 1) });
+    migration.labels.insert(goat_core::model::docker_names::STACK_LABEL.into(), "shop".into());
+    let mut with_server = running(mounting("data", 1));
+    with_server.start(2, migration.clone());
+    for (mut leader, expected) in
+        [(with_server, TransferPhase::Preparing), (running(migration), TransferPhase::Copying)]
+    {
+        request_load(&mut leader);
+        report(&mut leader, Ok(()));
+        assert_eq!(phase(&leader), expected);
+    }
 }
