@@ -22,6 +22,9 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(mount.subpath.is_empty() || (is_of_named_volume && is_inside), "mounts", || {
             format!("the subpath \"{:.120}\" must be a directory in a named volume, as in media/films", mount.subpath)
         })?;
+        ensure(template::placeholders(&mount.subpath).next().is_none(), "mounts", || {
+            format!("the subpath \"{:.120}\" cannot have a placeholder; put that into the volume's name", mount.subpath)
+        })?;
         ensure(seen.insert(&mount.target), "mounts", || format!("the target {:?} is mounted twice", mount.target))?;
     }
     ensure(spec.mounts.is_empty() || spec.driver == Driver::Docker, "mounts", || {
