@@ -182,7 +182,10 @@ pub(in crate::state) fn record_success(
     if let Some(row) = row_of_store(apply, volume, settings) {
         let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
         let is_dump = matches!(settings.method, BackupMethod::Dump { .. }) && apply.state.format() >= LIVES_FORMAT;
-        let failure = row.failure.clone().filter(|_| is_other_dump(apply.state, &row, settings));
+        // The schedule and a restore still use the stored secrets, which this backup has not tried.
+        let has_other_secrets =
+            apply.state.format() >= LIVES_FORMAT && row.settings.store.secrets().ne(settings.store.secrets());
+        let failure = row.failure.clone().filter(|_| has_other_secrets || is_other_dump(apply.state, &row, settings));
         let dump_targets = if is_dump { targets_of(apply.state, volume) } else { row.dump_targets.clone() };
         put(
             apply,
