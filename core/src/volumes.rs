@@ -1,6 +1,7 @@
 //! Decisions about the data of volumes. They only read the state; its rows about volumes change in `state/volumes/`.
 
 pub mod catalogue;
+mod commands;
 pub mod node_data;
 pub mod targets;
 pub mod transfers;

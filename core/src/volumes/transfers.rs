@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use super::commands::{candidates, check_load, is_step};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::turns;
 use crate::codec::LIVES_FORMAT;
@@ -297,19 +298,16 @@ fn affected_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item
     tasks.into_iter().filter_map(|task| Some((task, &**state.spec_of(task)?)))
 }
 
-/// Like [`affected_specs`], with the jobs and steps whose data a load would replace, unless its command is meant for them.
+/// Like [`affected_specs`], with the tasks whose data a load would replace, unless its command is meant for them.
 fn disturbed_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = (&'a Task, &'a ServiceSpec)> {
     let mut found: Vec<_> = affected_specs(state, row).collect();
-    if let TransferWork::Load { service, .. } = &row.work {
+    if row.work.kind() == TransferKind::Load {
+        let loading = candidates(state, row);
         let tasks = state.tasks_mounting(&row.volumes).filter(|task| task.node == Some(row.node));
         let specs = tasks.filter_map(|task| Some((task, &**state.spec_of(task)?)));
-        found.extend(specs.filter(|(_, spec)| spec.name != *service && (spec.job.is_some() || is_step(state, spec))));
+        found.extend(specs.filter(|(_, spec)| !loading.contains(spec.name.as_str())));
     }
     found.into_iter()
-}
-
-fn is_step(state: &State, spec: &ServiceSpec) -> bool {
-    state.services().any(|other| other.spec.placement.after.contains(&spec.name))
 }
 
 /// Returns a service that runs once and has not completed, such as a migration. A stop would repeat it from its beginning.
@@ -414,14 +412,17 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
     let service = turns::command_service(row)?;
     let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
     let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready() && task.node == Some(row.node));
-    let tasks: Vec<&Task> = ready.filter(|task| service.is_empty() || name_of(task) == service).collect();
-    let names: BTreeSet<&str> = tasks.iter().map(|task| name_of(task)).collect();
+    let tasks: Vec<&Task> = ready.collect();
+    let names = candidates(state, row);
     let volume = &row.volumes[0];
-    Some(match tasks.first() {
-        Some(task) if names.len() == 1 => Ok(*task),
+    if names.is_empty() || (service.is_empty() && tasks.is_empty()) {
+        return Some(Err(format!("no running task mounts {volume}, so the command cannot run")));
+    }
+    let task = tasks.into_iter().find(|task| names.contains(name_of(task)));
+    Some(match task {
+        Some(task) if names.len() == 1 => Ok(task),
         Some(_) => Err(format!("{} mount {volume}; choose one for the command with --service", text::list(names))),
-        None if service.is_empty() => Err(format!("no running task mounts {volume}, so the command cannot run")),
-        None => Err(format!("no running task of {service} mounts {volume}, so the command cannot run")),
+        None => Err(format!("no running task of {} mounts {volume}, so the command cannot run", text::list(names))),
     })
 }
 
@@ -494,7 +495,9 @@ fn is_usable(node: &Node) -> bool {
 /// under the wrong volume, and a load would replace the wrong one.
 fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), String> {
     let name = &row.volumes[0];
-    let (Some(known), Some(spec)) = (state.backups_of(name), state.spec_of(task)) else { return Ok(()) };
+    let Some(spec) = state.spec_of(task) else { return Ok(()) };
+    check_load(state, row, spec)?;
+    let Some(known) = state.backups_of(name) else { return Ok(()) };
     let overlaps =
         |own: &str, earlier: &str| Path::new(own).starts_with(earlier) || Path::new(earlier).starts_with(own);
     let at_targets =

@@ -1,0 +1,96 @@
+//! Chooses the service in which the command of a dump or a load runs. Readiness has no part in that, since the command would run
+//! in a sidecar while its database is down.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::node_data::possible_slots;
+use super::turns::command_service;
+use crate::model::transfer::{Transfer, TransferKind, TransferWork};
+use crate::model::{Mode, Mount, RestartCondition, ServiceSpec, TaskState, volume};
+use crate::state::{Service, State};
+
+/// Returns the names of the services that a command may be meant for. If there are several, the user must choose.
+pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'a str> {
+    if let Some(named) = command_service(row).filter(|name| !name.is_empty()) {
+        return BTreeSet::from([named]);
+    }
+    let name = &row.volumes[0];
+    let is_load = row.work.kind() == TransferKind::Load;
+    let is_writer = |service: &Service| writes(&service.spec, name);
+    let mut services: Vec<&Service> = state.services_mounting(name).filter(|it| !it.removed).collect();
+    prefer(&mut services, |it| has_volume(state, it, name));
+    if is_load {
+        prefer(&mut services, is_writer);
+    }
+    prefer(&mut services, |it| it.spec.job.is_none() && !is_step(state, &it.spec));
+    // The service that has made the dump stays the choice while it has no replicas.
+    if is_load && let Some(known) = state.backups_of(name) {
+        prefer(&mut services, |it| mounts_of(&it.spec, name).any(|mount| known.dump_targets.contains(&mount.target)));
+    }
+    prefer(&mut services, |it| !is_idle(state, it));
+    prefer(&mut services, is_writer);
+    // A migration may have no service that comes after it.
+    prefer(&mut services, |it| it.spec.restart.condition != RestartCondition::No || it.spec.is_evidently_server());
+    services.into_iter().map(|it| it.spec.name.as_str()).collect()
+}
+
+/// Keeps the services that pass a test, unless none does.
+fn prefer(services: &mut Vec<&Service>, is_better: impl Fn(&Service) -> bool) {
+    if services.iter().copied().any(&is_better) {
+        services.retain(|service| is_better(service));
+    }
+}
+
+fn mounts_of<'a>(spec: &'a ServiceSpec, name: &'a str) -> impl Iterator<Item = &'a Mount> {
+    spec.mounts.iter().filter(move |mount| volume::may_be_named(mount, spec, name))
+}
+
+fn writes(spec: &ServiceSpec, name: &str) -> bool {
+    mounts_of(spec, name).any(|mount| !mount.read_only)
+}
+
+/// `data-{{.Task.Slot}}` does not stand for `data-old`.
+fn has_volume(state: &State, service: &Service, name: &str) -> bool {
+    let slots = possible_slots(state, service);
+    mounts_of(&service.spec, name).any(|mount| {
+        volume::is_of_one_node(mount)
+            || slots.iter().any(|slot| volume::name_in_slot(mount, &service.spec, service.id, *slot) == name)
+    })
+}
+
+/// Whether a service is meant to have no running task.
+fn is_idle(state: &State, service: &Service) -> bool {
+    let mut newest = state.slots(service.id).filter_map(|(slot, _)| state.incumbent(service.id, slot));
+    let has_completed = newest.all(|task| task.state == TaskState::Complete);
+    let may_complete = matches!(service.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);
+    (may_complete && has_completed) || service.spec.mode == Mode::Replicated { replicas: 0 }
+}
+
+pub(super) fn is_step(state: &State, spec: &ServiceSpec) -> bool {
+    state.services().any(|other| other.spec.placement.after.contains(&spec.name))
+}
+
+/// Refuses a load that would succeed in a task with this spec, and leave the volume as it is.
+pub(super) fn check_load(state: &State, row: &Transfer, spec: &ServiceSpec) -> Result<(), String> {
+    let TransferWork::Load { command, .. } = &row.work else { return Ok(()) };
+    let name = &row.volumes[0];
+    // The command may be the client of a server in another task.
+    if !state.tasks_mounting(&row.volumes).filter_map(|task| state.spec_of(task)).any(|it| writes(it, name)) {
+        return Err(format!(
+            "{} mounts {name} read-only, and no other task writes it, so nothing can be loaded",
+            spec.name
+        ));
+    }
+    let Some(known) = state.backups_of(name) else { return Ok(()) };
+    let words: Vec<&str> = command.iter().flat_map(|word| word.split([' ', '<', '>', '=', ';', '"', '\''])).collect();
+    let is_mounted = |word: &&str| spec.mounts.iter().any(|mount| Path::new(word).starts_with(&mount.target));
+    let former = words.iter().find(|word| known.dump_targets.iter().any(|target| Path::new(word).starts_with(target)));
+    match former {
+        Some(path) if !words.iter().any(is_mounted) => Err(format!(
+            "the command names {path:?}, where {} no longer mounts {name}; pass one with the present path to --load",
+            spec.name
+        )),
+        _ => Ok(()),
+    }
+}
