@@ -199,7 +199,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "COMMAND", value_parser = values::words, conflicts_with = "to")]
     pub load: Option<Words>,
     /// The service in which the command runs, if several mount the volume
-    #[arg(long, requires = "load")]
+    #[arg(long, conflicts_with = "to")]
     pub service: Option<String>,
     #[command(flatten)]
     pub store: StoreFlags,
