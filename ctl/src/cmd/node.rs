@@ -12,6 +12,7 @@ use goat_proto::v1::{
 use serde_json::json;
 
 use super::service::name_or_reference;
+use super::volume::check_has_no_last_copy;
 use super::what_if::Preview;
 use crate::cli::{DrainFlags, ListFlags, ReadFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
@@ -221,6 +222,8 @@ pub async fn drain_until_empty(
     // Without `--force`, the managers refuse to remove a node that has volumes.
     if drain.force {
         stranded::confirm(context, reference, true, false).await?;
+    } else if drain.is_leaving {
+        check_has_no_last_copy(context, reference).await?;
     }
     let reply = set_availability(context, reference, "drain", drain).await?;
     if flags.detach {

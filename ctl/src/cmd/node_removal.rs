@@ -8,6 +8,7 @@ use serde_json::json;
 use tonic::Code;
 
 use super::service::name_or_reference;
+use super::volume::check_has_no_last_copy;
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
@@ -53,6 +54,9 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, options: Remo
 }
 
 async fn remove_one(context: &CommandContext, reference: &str, options: RemovalOptions) -> Result<NodeReply, Failure> {
+    if !options.force && !options.abandons_volumes {
+        check_has_no_last_copy(context, reference).await?;
+    }
     let reply = remove(context, reference, options).await?;
     reply.warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     if options.force || options.powered_off {

@@ -9,14 +9,14 @@ mod steps;
 pub mod transfer;
 
 use goat_core::model::LifeId;
-use goat_proto::v1::{FindVolumesRequest, ForgetVolumeRequest, RemoveVolumeRequest, Volume};
+use goat_proto::v1::{FindVolumesRequest, ForgetVolumeRequest, GetNodeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
 use super::file::report;
 use super::{confirmation, rollback_data};
 use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
-use crate::exit::{Failure, print_stderr};
+use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{age, format_bytes, or_dash, rfc3339};
 use crate::rows::non_empty;
 
@@ -80,6 +80,33 @@ async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volu
         .with_hint(format!(
             "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force deletes it"
         )))
+}
+
+/// Refuses to remove a node whose earlier copy may be the last one. The managers know lost nodes, but not what a ready one lacks.
+pub(super) async fn check_has_no_last_copy(context: &CommandContext, node: &str) -> Result<(), Failure> {
+    let volumes = match context.client.list_volumes().await {
+        Ok(volumes) => volumes,
+        Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
+        // An older manager has no such list.
+        Err(_) => return Ok(()),
+    };
+    let reachable = || volumes.iter().filter(|copy| copy.node_state == "ready");
+    if !reachable().any(|copy| copy.is_spare) {
+        return Ok(());
+    }
+    let request = GetNodeRequest { read: None, reference: node.to_owned() };
+    let id = context.client.unary(request, Control::get_node).await?.id;
+    for spare in reachable().filter(|copy| copy.is_spare && copy.node_id == id) {
+        let Volume { name, node: on, .. } = spare;
+        let Some(home) = reachable().find(|copy| copy.name == *name && !copy.is_spare) else { continue };
+        let hint = format!(
+            "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force goes on without it"
+        );
+        check_is_not_last(context, spare, home)
+            .await
+            .map_err(|failure| Failure::failed(failure.message).with_hint(hint))?;
+    }
+    Ok(())
 }
 
 /// Warns of a copy with data of its own, and asks on a terminal. A script deletes it as it always has.
