@@ -222,3 +222,20 @@ fn a_backup_by_hand_is_extra_after_the_schedule_was_removed() {
     leader.done(Action::ChangeTransfers(start));
     assert!(leader.state.transfer(TRANSFER).expect("it was started").is_extra);
 }
+
+#[test]
+fn a_backup_with_other_secrets_leaves_the_failure_of_the_schedule() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Err("access denied".into()));
+    let mut settings = leader.state.backups_of("data").expect("it is set").settings.clone();
+    settings.schedule = None;
+    settings.store.credentials_secret = "password".into();
+    let id = goat_core::model::TransferId::from_bits(2);
+    let work = TransferWork::Backup(Box::new(settings));
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], SOURCE, work)));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+    }
+    assert!(leader.state.backups_of("data").is_some_and(|row| row.last.is_some() && row.failure.is_some()));
+}
