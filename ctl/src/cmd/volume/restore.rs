@@ -45,6 +45,11 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         None if new_name.is_some() || to.is_some() => Vec::new(),
         None => stored_load_command(context, &name, &snapshot, &row, &store).await?,
     };
+    if service.is_some() && load_command.is_empty() {
+        return Err(
+            Failure::usage("--service is only for a dump").with_hint("omit it, or name the command with --load")
+        );
+    }
     backup::warn_about_load(&name, &load_command);
     if !load_command.is_empty() && new_name.is_none() {
         let volumes = context.client.list_volumes().await?;
@@ -71,15 +76,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     };
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {
-        let volumes = context.client.list_volumes().await?;
-        if let Some(used) = mounted_instead(&volumes, volume) {
-            print_stderr(&format!(
-                "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
-                 repeat this command with `--as {used} --force`"
-            ));
-        }
-        let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
-        steps::name_completed(context, volume, &users).await?;
+        warn_about_users(context, volume).await?;
     }
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
@@ -90,6 +87,19 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+/// Names the services that will not see the restored data, or not run again with it.
+async fn warn_about_users(context: &CommandContext, volume: &str) -> Result<(), Failure> {
+    let volumes = context.client.list_volumes().await?;
+    if let Some(used) = mounted_instead(&volumes, volume) {
+        print_stderr(&format!(
+            "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
+                 repeat this command with `--as {used} --force`"
+        ));
+    }
+    let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
+    steps::name_completed(context, volume, &users).await
 }
 
 /// Returns the other name of a project directory's volume, if services mount only that one.
