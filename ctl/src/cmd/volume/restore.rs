@@ -51,6 +51,11 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         );
     }
     backup::warn_about_load(&name, &load_command);
+    if keeps_later_tables(&load_command) && !wait.wait.quiet {
+        print_stderr(
+            "tables that were created after the backup stay; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md",
+        );
+    }
     if !load_command.is_empty() && new_name.is_none() {
         let volumes = context.client.list_volumes().await?;
         if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
@@ -87,6 +92,12 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+/// Whether a command drops only the tables of its dump.
+fn keeps_later_tables(command: &[String]) -> bool {
+    let line = command.join(" ");
+    line.contains("pg_restore") && line.contains("--clean") && !line.contains("--create")
 }
 
 /// Names the services that will not see the restored data, or not run again with it.
@@ -375,6 +386,13 @@ mod tests {
             ["a", "b"].map(|name| Volume { name: name.into(), services: vec!["db".into()], ..Volume::default() });
         let refusal = check_empty_start(&volumes[0], &volumes, true).unwrap_err().to_string();
         assert!(refusal.contains("rm b --forget`, repeat this command, and then restore b"), "{refusal}");
+    }
+
+    #[test]
+    fn only_a_load_into_the_present_database_keeps_later_tables() {
+        let keeps = |line: &str| keeps_later_tables(&[line.to_owned()]);
+        assert!(keeps("pg_restore -d app --clean"));
+        assert!(!keeps("pg_restore -d postgres --clean --create") && !keeps("mysql app"));
     }
 
     #[test]
