@@ -11,6 +11,7 @@ from support.cluster import WORKERS, Cluster
 from support.programs import expect
 from support.restic import PASSWORD
 from support.site import FIRST_LINE, Site, deployed_site, site_cluster
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("docker", "restic")]
 
@@ -109,6 +110,27 @@ def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, c
     # psql skips each table that exists, and ends with 0.
     cluster.goatctl("volume", "backup", "site_pgdata", "--dump", "pg_dumpall -U postgres")
     expect(cluster.refusal("volume", "restore", "site_pgdata", "--force", "--load", "psql -U postgres"), "already exists")
+
+
+@pytest.mark.parametrize("trap", ["", "trap : INT; "], ids=["plain", "trapped"])
+def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: Site, cluster: Cluster, directory: Path, trap: str) -> None:
+    # A crash empties this table.
+    site.query("CREATE UNLOGGED TABLE fragile AS SELECT 1")
+    secret = f"password-{len(trap)}"
+    cluster.goatctl("secret", "create", secret, "-", stdin=PASSWORD)
+    dump = f"""sh -c '{trap}psql -U postgres -c "SELECT pg_sleep(600)"; sleep 600; true'"""
+    store = ["--store", directory / "store", "--password-secret", secret]
+    cluster.goatctl("volume", "backup", "site_pgdata", "--dump", dump, "--confirm", "--detach", *store)
+    sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+    wait_until("the dump has begun", lambda: site.query(sleeping))
+
+    cluster.goatctl("volume", "cancel", "site_pgdata")
+
+    commands = ["exec", "site-db", "sh", "-c", "cat /proc/[0-9]*/cmdline 2>/dev/null; true"]
+    wait_until("the command has ended", lambda: "sleep" not in cluster.goatctl(*commands))
+    assert site.query(sleeping) == []
+    assert site.query("SELECT count(*) FROM fragile") == ["1"]
+    site.query("DROP TABLE fragile")
 
 
 def test_the_site_answers_while_the_leader_is_killed(site: Site, cluster: Cluster) -> None:

@@ -5,6 +5,7 @@
 
 mod attach;
 pub(super) mod data;
+mod kill;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -16,8 +17,6 @@ use bollard::models::{ContainerInspectResponse, ExecConfig, ExecInspectResponse}
 use futures::StreamExt;
 use goat_core::model::FailureReason;
 use goat_proto::v1::TaskUsage;
-use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::{Pid, getpgid};
 use tokio::io::DuplexStream;
 use tracing::warn;
 
@@ -31,6 +30,7 @@ use crate::runtime::relay::{Relay, TaskAddress};
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand, VolumeData, mount_points};
 use crate::task::TaskMeta;
 use attach::attach;
+use kill::kill_in_container;
 
 /// Output beyond this size is read and discarded.
 const MAX_OUTPUT_BYTES: usize = 4 << 10;
@@ -205,22 +205,11 @@ pub(super) async fn kill_command(client: &Docker, id: &str) -> Result<Option<i32
         // The command has not been started, which is the daemon's fault.
         return Err(Error::Unreachable { problem: "the daemon does not start the command".into() });
     };
-    if !kill_in_container(container, pid) {
+    let own = container.clone();
+    if !tokio::task::spawn_blocking(move || kill_in_container(&own, pid)).await.unwrap_or(false) {
         warn!(container_id = container, pid, "a command in a container has to end and cannot be killed from here");
     }
     Ok(None)
-}
-
-/// Kills a process and its group if it belongs to the container. Returns whether it did.
-fn kill_in_container(container: &str, pid: i32) -> bool {
-    let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    if container.is_empty() || !cgroups.contains(container) {
-        return false;
-    }
-    let pid = Pid::from_raw(pid);
-    // A command is the leader of its session; otherwise its group may be the task's.
-    let killed = if getpgid(Some(pid)) == Ok(pid) { killpg(pid, Signal::SIGKILL) } else { kill(pid, Signal::SIGKILL) };
-    killed.is_ok()
 }
 
 fn text(output: &[u8]) -> String {
