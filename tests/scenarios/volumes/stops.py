@@ -201,3 +201,18 @@ def test_a_move_stops_nothing_if_a_port_has_an_address_of_the_old_node(cluster: 
     project.apply()
     cluster.goatctl("node", "activate", "w2")
     expect(cluster.refusal("volume", "move", "bound_data", "--to", "w2"), "nothing was stopped", "lacks the address")
+
+
+def test_a_move_says_that_its_task_was_killed(cluster: Cluster) -> None:
+    cluster.create_container_service("db", "trap '' TERM; touch /data/deaf", "--mount", "data:/data", "--stop-grace", "1s")
+    wait_until("db ignores the signal", (cluster.files("data") / "deaf").exists)
+    expect(cluster.attempt("volume", "move", "data", "--monitor", "0").stderr, "db.1 was killed", "--stop-grace")
+
+
+def test_nothing_stops_a_task_with_own_files_behind_a_link(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", "mkdir /space; echo 1 >/space/rows; ln -s /space /data/link", "--mount", "data:/data")
+    wait_until("db has made the link", (cluster.files("data") / "link").is_symlink)
+    (task,) = cluster.running("db")
+    expect(output_of_failure(cluster.attempt("volume", "move", "data")), 'keeps files in "/space"')
+    expect(output_of_failure(cluster.attempt(*backup(directory, "--stop"))), 'keeps files in "/space"')
+    assert cluster.running("db")[0]["id"] == task["id"]
