@@ -3,6 +3,7 @@
 pub mod catalogue;
 mod commands;
 pub mod node_data;
+mod stops;
 pub mod targets;
 pub mod transfers;
 mod turns;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::commands::{candidates, check_load, is_step};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
-use super::turns;
+use super::{stops, turns};
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupMethod, BackupStore, VolumeBackups, place_of};
 use crate::model::transfer::{
@@ -28,8 +28,6 @@ pub const NODE_WAIT_MS: u64 = 600_000;
 pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
 /// Time for which a node, and the task of a dump, must be back before the backup that they have missed is repeated.
 pub const RETURN_WAIT_MS: u64 = 60_000;
-/// The exit code of a container after SIGKILL.
-const KILLED_CODE: i32 = 137;
 
 /// A user's request to move volumes.
 #[derive(Debug, Clone, Default)]
@@ -513,19 +511,17 @@ fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), S
     ))
 }
 
-/// Returns the warning about a task that a backup has stopped, and that did not end by itself.
+/// Returns the warning about a task that a backup or a move has stopped, and whose program did not end by itself.
 fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
-    if row.phase != TransferPhase::Finishing || !row.work.stops_tasks() {
-        return None;
-    }
+    let copy = match (&row.work, row.phase) {
+        (TransferWork::Backup(_), TransferPhase::Finishing) if row.work.stops_tasks() => "backup",
+        (TransferWork::Move { .. }, TransferPhase::Copying) => "volume",
+        _ => return None,
+    };
     slots_mounting(state, &row.volumes).into_iter().find_map(|(task, spec)| {
         let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
-        (ended.stop_cause == Some(Cause::Transfer) && ended.exit_code == Some(KILLED_CODE)).then(|| {
-            format!(
-                "{}.{} was killed, so the backup has its files as after a crash; give it a longer --stop-grace",
-                spec.name, task.slot
-            )
-        })
+        let exit_code = ended.exit_code.filter(|_| ended.stop_cause == Some(Cause::Transfer))?;
+        Some(format!("{}.{} {}", spec.name, task.slot, stops::problem(spec, exit_code, copy)?))
     })
 }
 

@@ -1,0 +1,45 @@
+//! Tells from a task's exit code whether its program had the chance to save its data.
+
+use crate::model::ServiceSpec;
+
+/// The exit codes of a container after SIGKILL and SIGTERM.
+const KILLED_CODE: i32 = 137;
+const TERMINATED_CODE: i32 = 143;
+
+/// Describes an unclean stop, to follow the task's name. `copy` names what has the files now.
+pub(super) fn problem(spec: &ServiceSpec, exit_code: i32, copy: &str) -> Option<String> {
+    let words = Vec::from_iter(spec.command.iter().chain(&spec.args).map(String::as_str));
+    let remedy = "start its program with `exec`, since a shell passes on no signal";
+    let killed = format!("was killed, so the {copy} has its files as after a crash; give it a longer --stop-grace");
+    match (exit_code, keeps_shell(&words)) {
+        (KILLED_CODE, false) => Some(killed),
+        (KILLED_CODE, true) => Some(format!("{killed}, or {remedy}")),
+        // Many programs have this code after a clean stop. Only below an init process does the signal end a shell.
+        (TERMINATED_CODE, true) if spec.init => {
+            Some(format!("has ended with its shell, so the {copy} may have its files as after a crash; {remedy}"))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a command is a shell with a script of several commands, which neither replaces the shell nor handles signals.
+fn keeps_shell(words: &[&str]) -> bool {
+    let is_shell = |word: &&str| matches!(word.rsplit('/').next(), Some("sh" | "ash" | "bash" | "dash"));
+    let is_list = |script: &&str| script.trim().contains([';', '&', '|', '\n']);
+    let mut parts = words.iter().flat_map(|word| word.split(|it: char| !it.is_alphanumeric()));
+    words.first().is_some_and(is_shell) && words.iter().any(is_list) && !parts.any(|it| matches!(it, "exec" | "trap"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::keeps_shell;
+
+    #[test]
+    fn only_a_shell_that_stays_hides_the_signal() {
+        assert!(keeps_shell(&["/bin/sh", "-c", "redis-server; echo ended"]));
+        for script in ["redis-server", "prepare;exec redis-server", "trap stop TERM; redis-server & wait"] {
+            assert!(!keeps_shell(&["sh", "-c", script]), "{script}");
+        }
+        assert!(!keeps_shell(&["nginx", "-g", "daemon off;"]));
+    }
+}
