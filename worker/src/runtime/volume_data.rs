@@ -78,6 +78,9 @@ pub trait VolumeData: Send + Sync {
     /// Returns the running containers of this node's tasks, whichever volumes they have. None counts as a writer.
     async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error>;
 
+    /// Returns the paths that a container has added to those of its image, without its mounts.
+    async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error>;
+
     /// Pauses a task's container, or lets it continue. Succeeds if it does not run.
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error>;
 

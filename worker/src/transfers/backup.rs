@@ -1,6 +1,6 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
-mod omissions;
+pub(super) mod omissions;
 mod rewinds;
 
 use std::collections::BTreeSet;
@@ -60,6 +60,9 @@ pub(super) async fn run(
                 check_is_restorable(job, name).await?;
                 job.machine.check_no_foreign_writer(name).await?;
                 image_volumes::check(job.machine, order, name).await?;
+                if method == BackupMethod::Stop {
+                    omissions::check_links(job.machine, name).await?;
+                }
                 warn_of_omissions(job, order, name).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
@@ -69,16 +72,7 @@ pub(super) async fn run(
             Ok(())
         }
         (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags().await?).await,
-        (TransferPhase::Copying, BackupMethod::Pause) => {
-            let tags = tags().await?;
-            let saved = async {
-                pauses::begin(job, name).await?;
-                sync_mapped_files(job, name).await?;
-                save_files(job, &restic, name, &tags).await
-            };
-            let saved = saved.await;
-            pauses::end(job.machine, |id| id == job.id).await.and(saved)
-        }
+        (TransferPhase::Copying, BackupMethod::Pause) => save_paused(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
             let tags = tags().await?;
             save_dump(job, restic.start_backup(name, &tags, None, true)?, order).await
@@ -97,6 +91,16 @@ pub(super) async fn run(
         Err(error) if phase == TransferPhase::Copying => Err(clean_up_after(job, &restic, backup, error).await),
         result => result,
     }
+}
+
+async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
+    let saved = async {
+        pauses::begin(job, name).await?;
+        sync_mapped_files(job, name).await?;
+        save_files(job, restic, name, tags).await
+    };
+    let saved = saved.await;
+    pauses::end(job.machine, |id| id == job.id).await.and(saved)
 }
 
 /// Removes the cause for which later backups would fail like this attempt. Returns the error to report.

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
+use super::backup::omissions;
 use super::job::{Error, Machine, Orders};
 use super::{image_volumes, substitutes};
 
@@ -116,6 +117,7 @@ impl Source {
         } else if let Some(order) = self.order_of(selection) {
             substitutes::check(machine, &order, name, false).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
+            omissions::check_links(machine, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))
     }

@@ -115,6 +115,10 @@ impl VolumeData for FakeRuntime {
         Ok(Vec::new())
     }
 
+    async fn added_paths(&self, _container_id: &str) -> Result<Vec<PathBuf>, Error> {
+        Ok(Vec::new())
+    }
+
     async fn set_paused(&self, _: TaskId, _: &str, _: bool) -> Result<(), Error> {
         no_tasks()
     }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
+use bollard::models::{ChangeType, ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{inspect, labels};
@@ -129,6 +129,22 @@ impl VolumeData for DockerRuntime {
     async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error> {
         let listed = list_containers(self, vec![labels::node_filter(self.node)], false).await?;
         Ok(listed.into_iter().map(|container| user(self, container, None)).collect())
+    }
+
+    async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error> {
+        const ADDED: ChangeType = ChangeType::_1;
+        let listed = list_containers(self, vec![labels::node_filter(self.node)], false).await?;
+        let container = listed.into_iter().find(|it| it.id.as_deref() == Some(container_id));
+        let mounts = container.and_then(|it| it.mounts).unwrap_or_default();
+        let targets = Vec::from_iter(mounts.into_iter().filter_map(|it| it.destination).map(PathBuf::from));
+        let client = self.client()?;
+        let changes = call_if_exists(timeouts::LIST, client.container_changes(container_id)).await?;
+        let added = changes.flatten().unwrap_or_default().into_iter().filter(|it| it.kind == ADDED);
+        // Docker itself adds the targets of mounts, and their parents.
+        Ok(added
+            .map(|it| PathBuf::from(it.path))
+            .filter(|path| !targets.iter().any(|it| it.starts_with(path)))
+            .collect())
     }
 
     async fn set_paused(&self, task: TaskId, container_id: &str, is_paused: bool) -> Result<(), Error> {

@@ -19,6 +19,9 @@ const MAX_ENTRY_BYTES: usize = 180;
 const SYSTEM_PATHS: [&str; 10] =
     ["/dev", "/etc", "/lib", "/lib64", "/proc", "/sys", "/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/share"];
 
+/// Directories whose loss is no reason to refuse a transfer.
+const EXPENDABLE_PATHS: [&str; 2] = ["/var/cache", "/var/log"];
+
 /// The names of a container's volumes, by their targets.
 type Mounts = BTreeMap<String, String>;
 
@@ -37,6 +40,49 @@ pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str
     let own = name.to_owned();
     omitted.extend(blocking(move || Ok(outward_links(&dir, &containers, &own)?)).await?);
     Ok(describe(name, &omitted))
+}
+
+/// Fails if a link leads to a directory that a task has filled in its own container, since a stop would lose that.
+pub(in crate::transfers) async fn check_links(machine: &Machine, name: &str) -> Result<(), Error> {
+    let (_, dir) = machine.volume(name).await?;
+    let mut users = machine.volumes().users_of(name).await?;
+    users.retain(|user| user.task.is_some() && !user.is_paused);
+    for user in users {
+        let (dir, mounts, own) = (dir.clone(), user.volumes, name.to_owned());
+        let links = blocking(move || Ok(links_by_target(&dir, &mounts, &own)?)).await?;
+        if links.is_empty() {
+            continue;
+        }
+        let added = machine.volumes().added_paths(&user.container_id).await?;
+        if let Some((target, link)) = filled_target(&links, &added) {
+            return Err(Error::permanent(format!(
+                "{} keeps files in {target:?}, to which the link {link:?} of {name} leads, and the next task starts without \
+                 them; save them with `goatctl cp`, and mount a named volume there, or a tmpfs if they do not matter",
+                user.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the links that may lead to data outside of the volume, by their targets in a container.
+fn links_by_target(dir: &Path, mounts: &Mounts, name: &str) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
+    let mut links = BTreeMap::new();
+    find_outward_link(dir, std::slice::from_ref(mounts), name, |link, target| {
+        for own in targets_of(mounts, name) {
+            links.insert(normalized(&own.join(link).with_file_name("").join(target)), link.to_owned());
+        }
+        false
+    })?;
+    // A link to a directory above the volume, such as `/`, says nothing about the files there.
+    links.retain(|target, _| !targets_of(mounts, name).any(|own| own.starts_with(target)));
+    Ok(links)
+}
+
+fn filled_target<'a>(links: &'a BTreeMap<PathBuf, PathBuf>, added: &[PathBuf]) -> Option<(&'a PathBuf, &'a PathBuf)> {
+    let data =
+        added.iter().filter(|path| !is_system_file(path) && !EXPENDABLE_PATHS.iter().any(|dir| path.starts_with(dir)));
+    data.flat_map(|path| path.ancestors().skip(1)).find_map(|dir| links.get_key_value(dir))
 }
 
 fn describe(name: &str, omitted: &[String]) -> Option<String> {
@@ -75,18 +121,29 @@ async fn may_have_files(machine: &Machine, volume: &str) -> Result<bool, Error> 
 /// Describes the links that may lead to data outside of the volume: at most one more than a warning names.
 fn outward_links(dir: &Path, containers: &[Mounts], name: &str) -> io::Result<BTreeSet<String>> {
     let mut links = BTreeSet::new();
-    file_search::find(dir, |entry| {
-        if entry.file_type()?.is_symlink() {
-            let path = entry.path();
-            let target = path.read_link()?;
-            let link = path.strip_prefix(dir).unwrap_or(&path);
-            if may_lead_to_other_data(link, &target, containers, name) {
-                links.insert(format!("the target of the link {link:?} -> {target:?}"));
-            }
-        }
-        Ok(links.len() > MAX_NAMED)
+    find_outward_link(dir, containers, name, |link, target| {
+        links.insert(format!("the target of the link {link:?} -> {target:?}"));
+        links.len() > MAX_NAMED
     })?;
     Ok(links)
+}
+
+/// `is_wanted` gets each link that may lead to other data, and its target.
+fn find_outward_link(
+    dir: &Path,
+    containers: &[Mounts],
+    name: &str,
+    mut is_wanted: impl FnMut(&Path, &Path) -> bool,
+) -> io::Result<Option<PathBuf>> {
+    file_search::find(dir, |entry| {
+        if !entry.file_type()?.is_symlink() {
+            return Ok(false);
+        }
+        let path = entry.path();
+        let target = path.read_link()?;
+        let link = path.strip_prefix(dir).unwrap_or(&path);
+        Ok(may_lead_to_other_data(link, &target, containers, name) && is_wanted(link, &target))
+    })
 }
 
 /// `link` is relative to the volume.
@@ -171,6 +228,20 @@ mod tests {
         }
         let links = Vec::from_iter(outward_links(dir.path(), &[], "db").expect("searched"));
         assert_eq!(links, [r#"the target of the link "pg_wal" -> "/wal""#]);
+    }
+
+    #[test]
+    fn only_added_data_below_the_target_of_a_link_counts() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (link, target) in [("space", "../space"), ("logs", "/var/log/db"), ("root", "/")] {
+            std::os::unix::fs::symlink(target, dir.path().join(link)).expect("created");
+        }
+        let links = links_by_target(dir.path(), &mounts(&[("/srv/db", "db")]), "db").expect("searched");
+        for (added, counts) in
+            [("/srv/space/1/2", true), ("/srv/space", false), ("/var/log/db/1", false), ("/a/b", false)]
+        {
+            assert_eq!(filled_target(&links, &[PathBuf::from(added)]).is_some(), counts, "{added}");
+        }
     }
 
     #[test]
