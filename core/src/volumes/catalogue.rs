@@ -33,6 +33,8 @@ pub struct StoredBackup {
     pub is_extra: bool,
     /// Whether it is a dump by hand, with another command than the stored one.
     pub has_other_command: bool,
+    /// Tells the commands of dumps by hand apart.
+    pub command_checksum: Option<u32>,
 }
 
 /// The backups of one volume, oldest first.
@@ -52,6 +54,11 @@ pub struct Wanted<'a> {
 }
 
 impl StoredBackup {
+    /// Whether both are dumps by hand that may be of different databases.
+    fn differs_in_command(&self, other: &Self) -> bool {
+        self.command_checksum.zip(other.command_checksum).is_some_and(|(own, other)| own != other)
+    }
+
     fn is_in_series_of(&self, other: &Self) -> bool {
         self.life == other.life && self.has_other_command == other.has_other_command
     }
@@ -132,7 +139,7 @@ impl Catalogue {
         let mut expired = Vec::new();
         // Small backups stay as long as an older good one does.
         let mut newer_small = Vec::new();
-        for backup in own() {
+        for backup in own().filter(|other| !other.differs_in_command(new)) {
             if self.larger_before(backup).is_some() {
                 newer_small.push(backup);
                 continue;
@@ -198,6 +205,14 @@ impl Catalogue {
             return Some(format!(
                 "the store has a newer backup of another cluster, life or method, which only `--backup {:.8}` restores",
                 newest.id
+            ));
+        }
+        let previous = self.0.iter().rfind(|it| it.id != chosen.id && it.is_dump && it.is_in_series_of(chosen));
+        if let Some(previous) = previous.filter(|it| it.cluster == chosen.cluster && it.differs_in_command(chosen)) {
+            return Some(format!(
+                "the dump {:.8} was made with another command than the one before; if it is of the wrong database, restore \
+                 `--backup {:.8}`",
+                chosen.id, previous.id
             ));
         }
         let other = self

@@ -19,6 +19,7 @@ fn backup(time: &str, size_bytes: u64) -> StoredBackup {
         is_confirmed: false,
         is_extra: false,
         has_other_command: false,
+        command_checksum: None,
     }
 }
 
@@ -167,4 +168,14 @@ fn dumps_with_another_command_are_a_series_of_their_own() {
     assert_eq!(kept(&backups, last(1)), ["2027-01-01T02", "2027-01-01T03", "2027-01-01T04"]);
     backups.extend([dump("2027-01-01T05", 1), other("2027-01-01T06")]);
     assert_eq!(Catalogue(backups.clone()).larger_to_report(&backups[5]), Some(&backups[3]));
+}
+
+#[test]
+fn a_dump_by_hand_displaces_none_of_another_command() {
+    let dump = |time, sum| StoredBackup { is_dump: true, command_checksum: Some(sum), ..backup(time, 100) };
+    let backups = [dump("2027-01-01T01", 1), dump("2027-01-01T02", 2), dump("2027-01-01T03", 1)];
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T02", "2027-01-01T03"]);
+    let wanted = Wanted { volume: "data", id: "", cluster: "own", life: Some(FIRST), is_dump: true };
+    let remark = Catalogue(backups.to_vec()).remark_on(&backups[2], wanted);
+    assert!(remark.is_some_and(|text| text.contains("another command")));
 }

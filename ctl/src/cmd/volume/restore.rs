@@ -256,6 +256,7 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         is_confirmed: !it.is_small,
         is_extra: false,
         has_other_command: it.has_other_command,
+        command_checksum: None,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
     let catalogue = Catalogue(backups.iter().map(stored).collect());

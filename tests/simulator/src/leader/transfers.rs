@@ -75,6 +75,7 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
         is_confirmed: row.is_confirmed || life.is_none(),
         is_extra: row.is_extra,
         has_other_command: false,
+        command_checksum: None,
     };
     if row.phase == TransferPhase::Finishing {
         invariants::backups::apply_retention(world, name, &new.id, settings.retention);

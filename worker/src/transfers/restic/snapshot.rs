@@ -18,6 +18,7 @@ const NODE_TAG: &str = "node=";
 const COPY_TAG: &str = "copy=";
 const COUNT_TAG: &str = "count=";
 const FORMER_COPY_TAG: &str = "replaces=";
+const COMMAND_TAG: &str = "command=";
 const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
 const EXTRA_TAG: &str = "extra";
@@ -57,19 +58,20 @@ pub(in crate::transfers) struct Origin<'a> {
     pub is_confirmed: bool,
     pub is_extra: bool,
     pub has_other_command: bool,
+    pub command_checksum: Option<u32>,
 }
 
 impl Origin<'_> {
     pub fn tags(&self) -> String {
-        let Self { cluster, method, life, transfer, node, started_at_ms, is_confirmed, is_extra, has_other_command } =
-            self;
+        let Self { cluster, method, life, transfer, node, started_at_ms, is_confirmed, is_extra, .. } = self;
         let mut tags = vec![format!(
             "{TAG},{CLUSTER_TAG}{cluster},{METHOD_TAG}{method},{LIFE_TAG}{life},{TRANSFER_TAG}{transfer},{NODE_TAG}{node}"
         )];
         tags.extend((*started_at_ms > 0).then(|| format!("{TIME_TAG}{started_at_ms}")));
         tags.extend(is_confirmed.then(|| CONFIRMED_TAG.into()));
         tags.extend(is_extra.then(|| EXTRA_TAG.into()));
-        tags.extend(has_other_command.then(|| OTHER_COMMAND_TAG.into()));
+        tags.extend(self.command_checksum.map(|sum| format!("{COMMAND_TAG}{sum}")));
+        tags.extend(self.has_other_command.then(|| OTHER_COMMAND_TAG.into()));
         tags.join(",")
     }
 }
@@ -155,6 +157,7 @@ impl Snapshot {
             is_confirmed: self.tags.iter().any(|tag| tag == CONFIRMED_TAG),
             is_extra: self.tags.iter().any(|tag| tag == EXTRA_TAG),
             has_other_command: self.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG),
+            command_checksum: self.value(COMMAND_TAG).parse().ok(),
         }
     }
 }
