@@ -54,8 +54,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let stops_server = order.command.join(" ").to_lowercase().contains("shutdown nosave");
     if !stops_server && watch.is_some_and(|watch| watch.is_ignored()) {
         return Err(Error::permanent(format!(
-            "the load has written dump.rdb, but the running server has not read it, and overwrites it when it saves; read the dump \
-             with `restic dump`, save it as DIR/dump.rdb, and run `goatctl volume import {name} DIR --force`; back up such a server with --stop"
+            "the load has written dump.rdb, but the running server has not read it, and overwrites it when it saves; follow \
+             \"Bring back a dump of Redis\" in docs/backups.md, since with appendonly an import of that file alone empties {name}; back up such a server with --stop"
         )));
     }
     match open_files::find_replaced(job.machine, name, started_unix_s).await {
