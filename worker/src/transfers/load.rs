@@ -21,6 +21,7 @@ use crate::task::TaskMeta;
 /// Runs its arguments, and ends its output with the number of bytes that they have not read.
 const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)""#;
 const COUNT_PREFIX: &str = "goat-unread ";
+const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 
@@ -83,6 +84,7 @@ async fn pass(
 ) -> Result<(), Error> {
     let mut errors = ErrorOutput::of_command(&argv);
     let mut output = ErrorOutput::of_standard_output(&argv);
+    let command_line = argv.join(" ");
     if has_count {
         argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
     }
@@ -101,9 +103,23 @@ async fn pass(
     read?;
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check_with(&mut output, "load", command.exit_code().await?)?;
+    if has_only_printed(&command_line, &output.tail()) {
+        return Err(Error::permanent(
+            "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f -`",
+        ));
+    }
+    if output.tail().contains(END_OF_POSTGRES_DUMP) {
+        job.warn("the load command has printed the dump; check that it has also passed it to the server");
+    }
     let dump_bytes =
         written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))?;
     if has_count { check_count(&output.tail(), dump_bytes) } else { Ok(()) }
+}
+
+/// Whether pg_restore has written its SQL to the output, and nothing in the command may have executed it too, as `psql -a` does.
+fn has_only_printed(command_line: &str, output: &str) -> bool {
+    let may_have_client = command_line.contains("psql") || command_line.contains(['|', '&', ';', '\n']);
+    command_line.contains("pg_restore") && !may_have_client && output.contains(END_OF_POSTGRES_DUMP)
 }
 
 /// Fails if the output lacks its count, or the command has left the dump or much of it unread.
@@ -139,6 +155,14 @@ mod tests {
         let is_read = |output: &str, dump_bytes| check_count(output, dump_bytes).is_ok();
         assert!(is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240));
         assert!(!is_read("goat-unread 10", 10) && !is_read("goat-unread 900000", 1_000_000));
+    }
+
+    #[test]
+    fn a_load_that_only_prints_its_sql_has_failed() {
+        let printed = "--\n-- PostgreSQL database dump complete\n--\n\ngoat-unread 0";
+        assert!(has_only_printed("pg_restore --clean -f -", printed));
+        assert!(!has_only_printed("sh -c pg_restore -f - | psql -a", printed));
+        assert!(!has_only_printed("pg_restore -d app", "goat-unread 0"));
     }
 
     #[test]
