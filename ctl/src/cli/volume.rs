@@ -80,6 +80,7 @@ pub enum VolumeCommand {
     /// Copy the files of a volume into a new directory or tar archive on this machine
     ///
     /// No task has to run, and none is stopped. For a consistent copy of a database, scale its service to 0 first.
+    /// That deletes its files outside of named volumes and paths of the node.
     Export {
         /// Name of the volume
         name: String,

@@ -4,16 +4,18 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
 use std::path::{Component, Path, PathBuf};
 
+use goat_core::model::volume::{anonymous_data, may_be_named};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
 use super::{named, sizes};
 use crate::client::{Client, NodeOperationsClient};
+use crate::cmd::changed_mounts::lost_paths;
 use crate::cmd::file::report;
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
-use crate::rows::name_of;
+use crate::rows::{name_of, spec_of};
 
 pub async fn export(
     context: &CommandContext,
@@ -115,15 +117,41 @@ fn check_is_original(copy: &Volume, sizes: &sizes::Sizes) -> Result<(), Failure>
 }
 
 async fn warn_about_writers(client: &Client, volume: &Volume) -> Result<(), Failure> {
-    let services = client.list_services(None).await?.services;
-    let mut running = services.iter().filter(|service| service.replicas_running > 0).map(name_of);
-    if let Some(service) = running.find(|name| !volume.is_spare && volume.services.iter().any(|other| other == name)) {
-        print_stderr(&format!(
-            "warning: {service} runs with this volume, so its files may be of different moments, and one that changes ends the export; to avoid that, first run \
-             `goatctl service scale {service} 0`"
-        ));
+    let mut services = client.list_services(None).await?.services;
+    services.retain(|service| volume.services.iter().any(|name| name == name_of(service)));
+    if services.is_empty() {
+        return Ok(());
+    }
+    let nodes = client.list_nodes(None).await?.nodes;
+    for service in &services {
+        let name = name_of(service);
+        let mut passing: Vec<String> = Vec::new();
+        if let Ok(spec) = spec_of(service.spec.as_ref()) {
+            passing.extend(lost_paths(&nodes, &spec).cloned());
+            passing.extend(anonymous_data(&spec).map(|mount| mount.target.clone()));
+            let mounts = || spec.mounts.iter().filter(|mount| may_be_named(mount, &spec, &volume.name));
+            for path in passing.iter().filter(|path| mounts().any(|mount| Path::new(path).starts_with(&mount.target))) {
+                print_stderr(&format!(
+                    "warning: the export lacks the files of {name} in {path:?}, which are in a volume without a name"
+                ));
+            }
+        }
+        if service.replicas_running > 0 && !volume.is_spare {
+            print_stderr(&format!(
+                "warning: {name} runs with this volume, so its files may be of different moments, and one that changes ends the export; {}",
+                advice_on_stopping(name, &passing)
+            ));
+        }
     }
     Ok(())
+}
+
+/// `passing` has the paths whose files end with the tasks of the service.
+fn advice_on_stopping(service: &str, passing: &[String]) -> String {
+    if passing.is_empty() {
+        return format!("to avoid that, first run `goatctl service scale {service} 0`");
+    }
+    format!("scaling it to 0 deletes its files in {passing:?}, so first save those with a dump or with `goatctl cp`")
 }
 
 async fn download(
@@ -146,7 +174,7 @@ async fn download(
             return failure;
         }
         failure.with_hint(
-            "the export is incomplete; if a task has changed a file, scale its service to 0 and repeat this command",
+            "the export is incomplete; if a task has changed a file, see the warning about its service, and repeat this command",
         )
     })
 }
@@ -226,6 +254,13 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_stop_is_advised_that_deletes_files() {
+        assert!(advice_on_stopping("db", &[]).contains("scale db 0"));
+        let advice = advice_on_stopping("db", &["/pg/data".to_owned()]);
+        assert!(advice.contains("/pg/data") && !advice.contains("scale db 0"), "{advice}");
+    }
 
     #[test]
     fn the_copy_of_a_removed_node_is_refused_with_that_reason() {
