@@ -4,6 +4,7 @@ pub mod backup;
 pub mod export;
 pub mod import;
 pub mod restore;
+mod set_aside;
 mod sizes;
 mod steps;
 pub mod transfer;

@@ -13,7 +13,7 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{backup, steps, transfer};
+use super::{backup, set_aside, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
@@ -43,6 +43,9 @@ pub async fn import(context: &CommandContext, mut args: VolumeImportArgs) -> Res
         node: args.to.clone().unwrap_or_default(),
         force: args.force,
     };
+    if request.force {
+        set_aside::confirm_replacement(client, std::slice::from_ref(&request.volume), &request.node).await?;
+    }
     let started = client.unary(request, TransfersClient::import_volume).await?;
     let (sender, parts) = mpsc::channel(QUEUED_PARTS);
     let reader = tokio::task::spawn_blocking(move || {

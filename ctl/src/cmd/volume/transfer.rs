@@ -10,6 +10,7 @@ use goat_proto::v1::{
 use serde_json::json;
 use tonic::Code;
 
+use super::set_aside;
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
@@ -242,6 +243,10 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     let left: Vec<String> = names.iter().filter(|name| !stays_on(name, &node, &volumes, &transfers)).cloned().collect();
     if left.is_empty() {
         return crate::cmd::file::report(context, &names.join(", "), &format!("is on {node} already"));
+    }
+    if force {
+        let moved = if all { set_aside::with_linked(&volumes, &left) } else { left.clone() };
+        set_aside::confirm_replacement(&context.client, &moved, &node).await?;
     }
     let started =
         start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
