@@ -4,11 +4,11 @@ use goat_core::model::backup::place_of;
 use goat_core::model::{LifeId, Mode};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Volume, VolumeBackups};
+use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Transfer, Volume, VolumeBackups};
 
 use super::backup::{self, read_store, store_of};
-use super::steps;
 use super::transfer::{self, is_lost};
+use super::{set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::restore::current_services;
@@ -79,10 +79,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         new_volume: new_name.unwrap_or_default(),
         volume: name.clone(),
     };
-    let started = context.client.unary(request, TransfersClient::restore_volume).await?;
-    if let Some(volume) = started.volumes.first() {
-        warn_about_users(context, volume).await?;
-    }
+    let started = start(context, request).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
             "if damaged files keep the task from starting, save them and start empty: `goatctl service scale SERVICE 0 && \
@@ -92,6 +89,18 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+async fn start(context: &CommandContext, request: RestoreVolumeRequest) -> Result<Transfer, Failure> {
+    if request.force && request.load_command.is_empty() {
+        let replaced = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
+        set_aside::confirm_replacement(&context.client, std::slice::from_ref(replaced), &request.node).await?;
+    }
+    let started = context.client.unary(request, TransfersClient::restore_volume).await?;
+    if let Some(volume) = started.volumes.first() {
+        warn_about_users(context, volume).await?;
+    }
+    Ok(started)
 }
 
 /// Whether a command drops only the tables of its dump.
