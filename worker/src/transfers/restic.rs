@@ -11,6 +11,7 @@
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
 //! | `extra` | a user has made it by hand |
 //! | `other-command` | a dump by hand, with another command than the stored one |
+//! | `command=N` | the checksum of a dump's command, if it has no schedule |
 //! | `confirmed` | a user has said that its data is right |
 //! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |
 //!
