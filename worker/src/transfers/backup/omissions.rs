@@ -21,6 +21,7 @@ const SYSTEM_PATHS: [&str; 10] =
 
 /// Directories whose loss is no reason to refuse a transfer.
 const EXPENDABLE_PATHS: [&str; 2] = ["/var/cache", "/var/log"];
+const CACHE_NAMES: [&str; 2] = ["__pycache__", ".cache"];
 
 /// The names of a container's volumes, by their targets.
 type Mounts = BTreeMap<String, String>;
@@ -80,8 +81,11 @@ fn links_by_target(dir: &Path, mounts: &Mounts, name: &str) -> io::Result<BTreeM
 }
 
 fn filled_target<'a>(links: &'a BTreeMap<PathBuf, PathBuf>, added: &[PathBuf]) -> Option<(&'a PathBuf, &'a PathBuf)> {
-    let data =
-        added.iter().filter(|path| !is_system_file(path) && !EXPENDABLE_PATHS.iter().any(|dir| path.starts_with(dir)));
+    let is_expendable = |path: &Path| {
+        EXPENDABLE_PATHS.iter().any(|dir| path.starts_with(dir))
+            || path.iter().any(|name| CACHE_NAMES.iter().any(|cache| name == *cache))
+    };
+    let data = added.iter().filter(|path| !is_system_file(path) && !is_expendable(path));
     data.flat_map(|path| path.ancestors().skip(1)).find_map(|dir| links.get_key_value(dir))
 }
 
@@ -237,9 +241,13 @@ mod tests {
             std::os::unix::fs::symlink(target, dir.path().join(link)).expect("created");
         }
         let links = links_by_target(dir.path(), &mounts(&[("/srv/db", "db")]), "db").expect("searched");
-        for (added, counts) in
-            [("/srv/space/1/2", true), ("/srv/space", false), ("/var/log/db/1", false), ("/a/b", false)]
-        {
+        for (added, counts) in [
+            ("/srv/space/1/2", true),
+            ("/srv/space", false),
+            ("/srv/space/__pycache__/a", false),
+            ("/var/log/db/1", false),
+            ("/a/b", false),
+        ] {
             assert_eq!(filled_target(&links, &[PathBuf::from(added)]).is_some(), counts, "{added}");
         }
     }
