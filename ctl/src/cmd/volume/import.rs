@@ -139,7 +139,7 @@ impl Source {
     }
 }
 
-/// Where the entries of an archive are, of those read so far.
+/// The place of the entries of an archive that were read so far.
 enum Layout {
     Empty,
     /// All are in this directory, as after `tar -c /data`. A task would not find them, and start without data.
