@@ -233,6 +233,17 @@ def test_a_substitute_with_files_is_other_data(cluster: Cluster, directory: Path
     assert (cluster.files("data", source) / "db").read_text() == "rows"
 
 
+def test_a_node_does_not_leave_with_the_last_copy_while_the_present_one_is_missing(cluster: Cluster) -> None:
+    source = create_database(cluster)
+    home = other_than(source)
+    cluster.goatctl("volume", "move", "data", "--to", home, "--monitor", "0")
+    delete_by_hand(cluster, home)
+    reason = f"the copy on {source} may be the last one of data, since {home} no longer has it"
+    expect(cluster.refusal("cluster", "leave", source), reason, "volume export data")
+    assert [node["availability"] for node in cluster.read("node", "ls") if node["name"] == source] == ["active"]
+    expect(cluster.refusal("node", "rm", source), reason)
+
+
 def test_a_reader_does_not_create_the_volume_that_a_database_misses(cluster: Cluster) -> None:
     home = create_database(cluster)
     delete_by_hand(cluster, home)
