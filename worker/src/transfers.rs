@@ -17,6 +17,7 @@ mod image_volumes;
 mod import;
 mod job;
 mod load;
+mod omissions;
 mod output;
 mod pauses;
 mod read_back;
@@ -28,6 +29,7 @@ mod sizes;
 mod source;
 mod spool;
 mod staging;
+mod subpaths;
 mod substitutes;
 mod tar;
 

@@ -12,7 +12,7 @@ use goat_proto::v1::{
 use serde_json::json;
 
 use super::service::name_or_reference;
-use super::volume::check_has_no_last_copy;
+use super::volume::last_copy::check_has_no_last_copy;
 use super::what_if::Preview;
 use crate::cli::{DrainFlags, ListFlags, ReadFlags, WaitFlags};
 use crate::client::{Control, new_request_id};

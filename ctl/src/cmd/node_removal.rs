@@ -8,7 +8,7 @@ use serde_json::json;
 use tonic::Code;
 
 use super::service::name_or_reference;
-use super::volume::check_has_no_last_copy;
+use super::volume::last_copy::check_has_no_last_copy;
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};

@@ -1,6 +1,5 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
-pub(super) mod omissions;
 mod rewinds;
 
 use std::collections::BTreeSet;
@@ -18,7 +17,7 @@ use super::restic::process::{Process, is_full, is_locked};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{dump, file_search, image_volumes, pauses, retention, substitutes};
+use super::{dump, file_search, image_volumes, omissions, pauses, retention, substitutes};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);

@@ -24,6 +24,11 @@ pub(super) fn find(
     Ok(None)
 }
 
+/// Whether a directory can be read, and is not empty.
+pub(super) fn has_entries(dir: &Path) -> bool {
+    dir.read_dir().is_ok_and(|mut entries| entries.next().is_some())
+}
+
 /// Adds up the lengths of all files as restic does: once for each name.
 pub(super) fn total_length(root: &Path) -> io::Result<u64> {
     let mut bytes = 0;

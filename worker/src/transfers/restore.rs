@@ -13,7 +13,7 @@ use super::job::{Error, Job, blocking, life_of, log_step};
 use super::restic::Restic;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::staging::{self, Staged};
-use super::{file_search, load};
+use super::{file_search, load, subpaths};
 
 /// Interval at which the disk is measured during a download.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
@@ -68,7 +68,7 @@ pub(super) async fn run(
             job.warn(&lack);
         }
         let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
-        staging::check_subpaths(job, order, name, &staged.dir, remedy.as_deref()).await?;
+        subpaths::check(job, order, name, &staged.dir, remedy.as_deref()).await?;
         staged.set_complete(name, backup.id, Some(backup.life)).await?;
         log_step(job.id, "mark");
     }

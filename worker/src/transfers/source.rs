@@ -20,9 +20,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::backup::omissions;
 use super::job::{Error, Machine, Orders};
-use super::{image_volumes, substitutes};
+use super::{image_volumes, omissions, substitutes};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;

@@ -1,4 +1,4 @@
-//! Data that a program sees in its volume, and that a backup of the volume's files lacks: volumes that are mounted below it, and the
+//! Data that a program sees in its volume, and that a copy of the volume's files lacks: volumes that are mounted below it, and the
 //! targets of links. A target is a path of a container, so it is judged by its text, and never opened on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use goat_core::model::text::truncated;
 use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
 use goat_proto::v1::TransferOrder;
 
-use crate::transfers::file_search;
-use crate::transfers::job::{Error, Machine, blocking};
+use super::file_search;
+use super::job::{Error, Machine, blocking};
 
 /// These limits leave room for the other warnings of the transfer.
 const MAX_NAMED: usize = 3;
@@ -44,7 +44,7 @@ pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str
 }
 
 /// Fails if a link leads to a directory that a task has filled in its own container, since a stop would lose that.
-pub(in crate::transfers) async fn check_links(machine: &Machine, name: &str) -> Result<(), Error> {
+pub(super) async fn check_links(machine: &Machine, name: &str) -> Result<(), Error> {
     let (_, dir) = machine.volume(name).await?;
     let mut users = machine.volumes().users_of(name).await?;
     users.retain(|user| user.task.is_some() && !user.is_paused);

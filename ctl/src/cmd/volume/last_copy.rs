@@ -1,0 +1,65 @@
+//! Keeps an earlier copy of a volume, and its node, while the copy in use may be lost. Changes nothing.
+
+use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
+
+use super::sizes;
+use crate::client::{Control, NodeOperationsClient};
+use crate::command_context::CommandContext;
+use crate::exit::{Exit, Failure};
+
+/// Refuses to delete an earlier copy if the one that has taken its place may be lost.
+pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volume) -> Result<(), Failure> {
+    let Volume { name, node: on, .. } = spare;
+    let problem = if home.node_state == "ready" {
+        let request = FindVolumesRequest { node: home.node_id.clone(), volumes: vec![name.clone()] };
+        match context.client.operate(request, NodeOperationsClient::find_volumes).await {
+            Ok(found) if found.volumes.contains(name) => {
+                let sizes = sizes::measure_for_decision(&context.client, &[spare.clone(), home.clone()]).await;
+                if sizes.lacks_answer(home) {
+                    "has not said what its copy contains".into()
+                } else if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
+                    "has only an empty one".into()
+                } else if sizes.is_missing(home) {
+                    "has one that was deleted and created again".into()
+                } else {
+                    return Ok(());
+                }
+            }
+            Ok(_) => "no longer has it".into(),
+            Err(failure) => format!("could not be asked: {}", failure.message),
+        }
+    } else {
+        "does not respond".into()
+    };
+    Err(Failure::failed(format!("the copy on {on} may be the last one of {name}, since {} {problem}", home.node))
+        .with_hint(format!(
+            "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force deletes it"
+        )))
+}
+
+/// Refuses to remove a node whose earlier copy may be the last one. The managers know lost nodes, but not what a ready one lacks.
+pub async fn check_has_no_last_copy(context: &CommandContext, node: &str) -> Result<(), Failure> {
+    let volumes = match context.client.list_volumes().await {
+        Ok(volumes) => volumes,
+        Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
+        // An older manager has no such list.
+        Err(_) => return Ok(()),
+    };
+    let reachable = || volumes.iter().filter(|copy| copy.node_state == "ready");
+    if !reachable().any(|copy| copy.is_spare) {
+        return Ok(());
+    }
+    let request = GetNodeRequest { read: None, reference: node.to_owned() };
+    let id = context.client.unary(request, Control::get_node).await?.id;
+    for spare in reachable().filter(|copy| copy.is_spare && copy.node_id == id) {
+        let Volume { name, node: on, .. } = spare;
+        let Some(home) = reachable().find(|copy| copy.name == *name && !copy.is_spare) else { continue };
+        let hint = format!(
+            "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force goes on without it"
+        );
+        check_is_not_last(context, spare, home)
+            .await
+            .map_err(|failure| Failure::failed(failure.message).with_hint(hint))?;
+    }
+    Ok(())
+}
