@@ -1,6 +1,7 @@
 //! Data that a program sees in its volume, and that a copy of the volume's files lacks: volumes that are mounted below it, and the
 //! targets of links. A target is a path of a container, so it is judged by its text, and never opened on the node.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -48,14 +49,21 @@ pub(super) async fn check_links(machine: &Machine, name: &str) -> Result<(), Err
     let (_, dir) = machine.volume(name).await?;
     let mut users = machine.volumes().users_of(name).await?;
     users.retain(|user| user.task.is_some() && !user.is_paused);
+    // Replicas usually have the same mounts, and a search reads the whole tree.
+    let mut searched: BTreeMap<Mounts, BTreeMap<PathBuf, PathBuf>> = BTreeMap::new();
     for user in users {
-        let (dir, mounts, own) = (dir.clone(), user.volumes, name.to_owned());
-        let links = blocking(move || Ok(links_by_target(&dir, &mounts, &own)?)).await?;
+        let links = match searched.entry(user.volumes) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let (dir, mounts, own) = (dir.clone(), new.key().clone(), name.to_owned());
+                new.insert(blocking(move || Ok(links_by_target(&dir, &mounts, &own)?)).await?)
+            }
+        };
         if links.is_empty() {
             continue;
         }
         let added = machine.volumes().added_paths(&user.container_id).await?;
-        if let Some((target, link)) = filled_target(&links, &added) {
+        if let Some((target, link)) = filled_target(links, &added) {
             return Err(Error::permanent(format!(
                 "{} keeps files in {target:?}, to which the link {link:?} of {name} leads, and the next task starts without \
                  them; save them with `goatctl cp`, and mount a named volume there, or a tmpfs if they do not matter",
