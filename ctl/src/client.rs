@@ -385,6 +385,12 @@ impl Client {
         Ok(all_pages!(self, v1::ListNodesRequest { read, page: String::new() }, Control::list_nodes, nodes))
     }
 
+    /// Returns `None` unless the reference names exactly one node.
+    pub async fn find_node(&self, reference: &str) -> Result<Option<v1::Node>, Failure> {
+        let request = v1::GetNodeRequest { read: None, reference: reference.to_owned() };
+        self.unary_unless(&[Code::NotFound, Code::InvalidArgument], request, Control::get_node).await
+    }
+
     pub async fn list_volumes(&self) -> Result<Vec<v1::Volume>, Failure> {
         Ok(all_pages!(self, v1::ListVolumesRequest::default(), Control::list_volumes, volumes).volumes)
     }

@@ -33,6 +33,7 @@ use tokio::process::Command;
 use tokio::sync::mpsc;
 use tracing::debug;
 
+use super::file_search::has_entries;
 use super::job::{Error, Machine, blocking};
 use crate::runtime::process::supervise::reset_oom_score;
 use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, repository_in};
@@ -248,7 +249,7 @@ impl<'a> Restic<'a> {
         let store = self.store().to_owned();
         blocking(move || {
             let keys = Path::new(&store).join("keys");
-            if keys.is_absolute() && keys.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+            if keys.is_absolute() && has_entries(&keys) {
                 return Err(Error::permanent(format!(
                     "the store {store} lacks its file config; put that back, or name another store"
                 )));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use goat_core::model::text::list;
 use goat_core::model::volume::{binding_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record};
 use goat_core::model::{Inventory, ServiceSpec};
-use goat_proto::v1::{GetNodeRequest, GetTaskRequest, ListTasksRequest, Task, Volume};
+use goat_proto::v1::{GetTaskRequest, ListTasksRequest, Task, Volume};
 use tonic::Code;
 
 use crate::cli::{ConvergeFlags, WaitFlags};
@@ -81,10 +81,8 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
 /// Returns the names of services, each with a path.
 async fn find_discarded(client: &Client, node: &str) -> Result<BTreeSet<(String, String)>, Failure> {
     let mut discarded = BTreeSet::new();
-    let request = GetNodeRequest { read: None, reference: node.to_owned() };
     // The drain itself refuses a wrong name.
-    let found = client.unary_unless(&[Code::NotFound, Code::InvalidArgument], request, Control::get_node).await?;
-    let Some(node) = found else { return Ok(discarded) };
+    let Some(node) = client.find_node(node).await? else { return Ok(discarded) };
     let images = Inventory::from(node.inventory.unwrap_or_default()).images;
     if images.iter().all(|image| image.volumes.is_empty()) {
         return Ok(discarded);

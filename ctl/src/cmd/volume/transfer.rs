@@ -4,11 +4,10 @@ use goat_core::model::backup::shrunk_text;
 use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
 use goat_proto::v1::{
-    CancelTransferRequest, GetNodeRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest,
-    SlotStatus, StopTaskRequest, Transfer, Volume,
+    CancelTransferRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest, SlotStatus,
+    StopTaskRequest, Transfer, Volume,
 };
 use serde_json::json;
-use tonic::Code;
 
 use super::set_aside;
 use crate::cli::{ConvergeFlags, MoveArgs};
@@ -272,9 +271,7 @@ fn is_placing(transfer: &Transfer) -> bool {
 /// Moves all volumes that can move off a node, also those that are on their way to it. Ends with the first one that fails.
 pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &ConvergeFlags) -> Result<(), Failure> {
     // Transfers have only the names of nodes. The drain itself refuses a wrong reference.
-    let request = GetNodeRequest { read: None, reference: node.to_owned() };
-    let found =
-        context.client.unary_unless(&[Code::NotFound, Code::InvalidArgument], request, Control::get_node).await?;
+    let found = context.client.find_node(node).await?;
     let node_name = found.filter(|it| it.id == node).map_or_else(|| node.to_owned(), |it| it.name);
     loop {
         // In this order, a volume that arrives in between is in one of the lists.

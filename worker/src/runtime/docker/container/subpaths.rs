@@ -52,8 +52,7 @@ async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path, seed: Optio
         path.push(name);
         let Some(tree) = access.read(&path, HEADER_BYTES).await? else {
             // A task that may write the volume must be able to write this part of it.
-            let parent = access.read(path.parent().unwrap_or(Path::new("")), HEADER_BYTES).await?;
-            let parent = parent.and_then(|tree| tree.entries.into_iter().next());
+            let parent = access.entry_of(path.parent().unwrap_or(Path::new(""))).await?;
             let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
             let header = match seed.filter(|_| path == subpath) {
                 Some(seed) => {

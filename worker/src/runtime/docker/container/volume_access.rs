@@ -169,9 +169,9 @@ impl VolumeAccess<'_> {
         }
     }
 
-    /// Returns the directory itself, without its contents.
-    pub(super) async fn root(&self) -> Result<Option<Entry>, Error> {
-        Ok(self.read(Path::new(""), HEADER_BYTES).await?.and_then(|tree| tree.entries.into_iter().next()))
+    /// Returns a directory itself, without its contents.
+    pub(super) async fn entry_of(&self, dir: &Path) -> Result<Option<Entry>, Error> {
+        Ok(self.read(dir, HEADER_BYTES).await?.and_then(|tree| tree.entries.into_iter().next()))
     }
 
     /// Writes the entries in their order. Each replaces what is at its path, except that a directory keeps its contents.

@@ -155,7 +155,7 @@ impl<'a> Directory<'a> {
             // Without a list, the next start would take half a file for data of the program.
             entries.insert(0, self.list_entry(&List::begun(seed))?);
             entries.push(self.list_entry(&List::default().after(seed, &Outcome::default()))?);
-        } else if let Some(root) = self.access.root().await?
+        } else if let Some(root) = self.access.entry_of(Path::new("")).await?
             && !seed.replaces_access(Access::of(&root))
         {
             // Without a list, each start comes here until the program writes a file.
