@@ -73,7 +73,7 @@ impl BackupChanges {
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
         for (name, settings) in &self.changes {
             if let Some(settings) = settings {
-                backup::warn_about_pipe(name, &settings.dump_command);
+                backup::warn_about_dump(name, &settings.dump_command);
                 backup::warn_about_load(name, &settings.load_command);
             }
             backup::set(client, name, settings.clone(), false).await?;

@@ -125,7 +125,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         store: Some(store),
     };
     if has_new_dump {
-        warn_about_pipe(&name, &settings.dump_command);
+        warn_about_dump(&name, &settings.dump_command);
     }
     if args.schedule.is_some() {
         return schedule(context, &name, settings).await;
@@ -219,7 +219,7 @@ fn hides_end_of_sqlite_dump(command: &[String]) -> bool {
     line.split_once(".dump").is_some_and(|(before, after)| before.contains("sqlite") && after.contains('|'))
 }
 
-pub fn warn_about_pipe(name: &str, command: &[String]) {
+pub fn warn_about_dump(name: &str, command: &[String]) {
     warn_about_operator(name, command);
     if hides_end_of_sqlite_dump(command) {
         print_stderr(&format!(

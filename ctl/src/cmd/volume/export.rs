@@ -46,7 +46,7 @@ pub async fn export(
             .with_hint("name a new directory or file"));
     }
     check_is_original(&volume, &sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
-    warn_about_writers(client, &volume).await?;
+    warn_about_services(client, &volume).await?;
     if is_stdout {
         // Unlike a list, an archive is of no use if its reader has ended early.
         let write = |data: &[u8]| context.out.bytes(data).map_err(|failure| Failure::failed(failure.message));
@@ -116,7 +116,7 @@ fn check_is_original(copy: &Volume, sizes: &sizes::Sizes) -> Result<(), Failure>
     Ok(())
 }
 
-async fn warn_about_writers(client: &Client, volume: &Volume) -> Result<(), Failure> {
+async fn warn_about_services(client: &Client, volume: &Volume) -> Result<(), Failure> {
     let mut services = client.list_services(None).await?.services;
     services.retain(|service| volume.services.iter().any(|name| name == name_of(service)));
     if services.is_empty() {

@@ -115,7 +115,7 @@ async fn warn_about_users(context: &CommandContext, volume: &str) -> Result<(), 
     if let Some(used) = mounted_instead(&volumes, volume) {
         print_stderr(&format!(
             "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
-                 repeat this command with `--as {used} --force`"
+             repeat this command with `--as {used} --force`"
         ));
     }
     let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
