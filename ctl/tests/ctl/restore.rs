@@ -74,14 +74,14 @@ async fn restore_refuses_unknown_services_other_clusters_and_unreadable_files() 
 async fn restore_retries_after_a_concurrent_change() {
     let (_dir, path, manager) = setup();
     let restore = format!("operator snapshot restore {} --yes", path.display());
-    // The status and the services are read first.
+    // The status, the services and the nodes are read first.
     let stale = Fault::Refuse(Code::Aborted, "version 9, seen 8");
-    manager.inject([Fault::None, Fault::None, stale.clone()]);
+    manager.inject([Fault::None, Fault::None, Fault::None, stale.clone()]);
     manager.goatctl(&restore).await.assert_success();
     assert_eq!(manager.state().restores.len(), 1);
 
     let often = std::iter::repeat_n([Fault::None, stale], 5).flatten();
-    manager.inject([Fault::None].into_iter().chain(often));
+    manager.inject([Fault::None, Fault::None].into_iter().chain(often));
     manager.goatctl(&restore).await.assert_failure(1, "nothing was restored");
 }
 
@@ -103,6 +103,6 @@ async fn a_large_restore_is_divided_into_several_commands() {
     // restored.
     let stale = Fault::Refuse(Code::Aborted, "version 9, seen 8");
     let again = std::iter::repeat_n([stale, Fault::None], 5).flatten();
-    manager.inject([Fault::None, Fault::None, Fault::None].into_iter().chain(again));
+    manager.inject([Fault::None, Fault::None, Fault::None, Fault::None].into_iter().chain(again));
     manager.goatctl(&restore).await.assert_failure(1, "8 of 20 services were restored");
 }
