@@ -143,7 +143,7 @@ mod tests {
     fn a_service_stays_until_another_program_may_take_its_data() {
         let writer = |name: &str, volume: &str| ServiceSpec {
             mounts: vec![Mount { source: volume.into(), target: "/data".into(), ..Mount::default() }],
-            ..spec(name, name)
+            ..spec(name, &format!("{name}:1"))
         };
         for (volume, expected) in [("data", true), ("other", false)] {
             let new = waiting(writer("valkey", volume), "migrate", DependencyCondition::Completed);
