@@ -5,7 +5,7 @@ use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
 use super::sizes;
 use crate::client::{Control, NodeOperationsClient};
 use crate::command_context::CommandContext;
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 
 /// Refuses to delete an earlier copy if the one that has taken its place may be lost.
 pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volume) -> Result<(), Failure> {
@@ -40,10 +40,9 @@ pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, 
 /// Refuses to remove a node whose earlier copy may be the last one. The managers know lost nodes, but not what a ready one lacks.
 pub async fn check_has_no_last_copy(context: &CommandContext, node: &str) -> Result<(), Failure> {
     let volumes = match context.client.list_volumes().await {
-        Ok(volumes) => volumes,
-        Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
         // An older manager has no such list.
-        Err(_) => return Ok(()),
+        Err(failure) if failure.is_unsupported() => return Ok(()),
+        listed => listed?,
     };
     let reachable = || volumes.iter().filter(|copy| copy.node_state == "ready");
     if !reachable().any(|copy| copy.is_spare) {
