@@ -485,7 +485,7 @@ def test_an_inner_mount_of_an_ignored_directory_names_the_import_that_fills_it(p
     write_ignored_data(project, "db/rows")
     output = project.apply()
     (volume,) = (row["name"] for row in project.cluster.read("volume", "ls"))
-    expect(output, "starts empty", f"volume import {volume} data --force")
+    expect(output, "starts empty", f"volume import {volume} data`, which needs --force")
     project.cluster.goatctl("volume", "import", volume, project.directory / "data", "--force", "--monitor", "0")
     assert project.inside("db", "cat /db/rows") == project.inside("web", "cat /data/db/rows") == "first"
     expect(project.apply(), "nothing to do")
