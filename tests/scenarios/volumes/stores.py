@@ -124,8 +124,13 @@ def test_a_restore_does_not_silently_skip_a_damaged_backup(cluster: Cluster, dir
 
 def test_a_backup_by_hand_keeps_that_of_the_schedule(cluster: Cluster, directory: Path) -> None:
     save(cluster, directory, "good", "--keep-daily", 7)
-    cluster.goatctl("volume", "backup", "data", "--schedule", "0 3 29 2 *")
-    save(cluster, directory, "doubtful")
+    (by_hand,) = cluster.read("volume", "backups")
+    cluster.goatctl("volume", "backup", "data", "--schedule", "* * * * *")
+    wait_until("the schedule has saved", lambda: cluster.read("volume", "backups")[0]["last_backup"] != by_hand["last_backup"], timeout=180)
+    for schedule in ("0 3 29 2 *", ""):
+        cluster.goatctl("volume", "backup", "data", "--schedule", schedule)
+        wait_until("no backup runs", lambda: not cluster.active_transfers())
+        save(cluster, directory, "doubtful")
     assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"
 
 
