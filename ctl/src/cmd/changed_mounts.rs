@@ -298,7 +298,7 @@ fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
 }
 
 /// Whether a lasting mount is a volume of a server or a driver, which the cluster never records.
-fn is_on_server(mount: &Mount, spec: &ServiceSpec) -> bool {
+pub fn is_on_server(mount: &Mount, spec: &ServiceSpec) -> bool {
     !mount.source.starts_with('/') && !is_local_volume(mount, spec)
 }
 

@@ -86,9 +86,7 @@ fn second_writers(plan: &RestorePlan, cluster: &ClusterView) -> Vec<String> {
         let started = as_started(saved);
         // A node waits for its own stopping tasks, so a removed service is a rival only for data that other nodes reach.
         let mut remote = started.clone();
-        remote.mounts.retain(|mount| {
-            cluster.nodes.len() > 1 && !mount.source.starts_with('/') && local_mounts(saved).all(|local| local != mount)
-        });
+        remote.mounts.retain(|mount| cluster.nodes.len() > 1 && changed_mounts::is_on_server(mount, saved));
         for other in &extra {
             let spec = if is_removed(&other.name) { &remote } else { &started };
             if let Some(rivals) = Rivals::between(running(&saved.name), spec, other) {
