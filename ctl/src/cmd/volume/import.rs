@@ -180,7 +180,7 @@ fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
     if let Layout::Wrapped(dir) = read? {
         return Err(io::Error::other(format!(
             "all files of the archive are in its directory {dir:?}, where a task may not look for them; unpack it with `sudo tar \
-             --numeric-owner -xf FILE`, and import the output of `sudo tar -C DIR -c .`, where DIR is to be the root of the volume"
+             --numeric-owner -xf FILE`, and import the output of `sudo tar -C DIR -c .`; DIR becomes the root of the volume"
         )));
     }
     // tar would ignore the rest without a word.
