@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::node_data::possible_slots;
+use super::node_data::stands_for;
 use super::turns::command_service;
 use crate::model::transfer::{Transfer, TransferKind, TransferWork};
 use crate::model::{Mode, Mount, RestartCondition, ServiceSpec, TaskState, volume};
@@ -19,7 +19,7 @@ pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'
     let is_load = row.work.kind() == TransferKind::Load;
     let is_writer = |service: &Service| writes(&service.spec, name);
     let mut services: Vec<&Service> = state.services_mounting(name).filter(|it| !it.removed).collect();
-    prefer(&mut services, |it| has_volume(state, it, name));
+    prefer(&mut services, |it| mounts_of(&it.spec, name).any(|mount| stands_for(state, it, mount, name)));
     if is_load {
         prefer(&mut services, is_writer);
     }
@@ -48,15 +48,6 @@ fn mounts_of<'a>(spec: &'a ServiceSpec, name: &'a str) -> impl Iterator<Item = &
 
 fn writes(spec: &ServiceSpec, name: &str) -> bool {
     mounts_of(spec, name).any(|mount| !mount.read_only)
-}
-
-/// `data-{{.Task.Slot}}` does not stand for `data-old`.
-fn has_volume(state: &State, service: &Service, name: &str) -> bool {
-    let slots = possible_slots(state, service);
-    mounts_of(&service.spec, name).any(|mount| {
-        volume::is_of_one_node(mount)
-            || slots.iter().any(|slot| volume::name_in_slot(mount, &service.spec, service.id, *slot) == name)
-    })
 }
 
 /// Whether a service is meant to have no running task.

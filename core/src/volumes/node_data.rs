@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
-use crate::model::{Desired, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
+use crate::model::{Desired, Mount, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
 use crate::state::{Service, State};
 
 /// Maximum number of items in one message, and of messages.
@@ -195,8 +195,17 @@ pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> 
 }
 
 /// Returns the slots whose data a service may have, also while it has no tasks.
-pub(super) fn possible_slots(state: &State, service: &Service) -> BTreeSet<u32> {
+fn possible_slots(state: &State, service: &Service) -> BTreeSet<u32> {
     (1..=volume::MAX_PER_SERVICE as u32).chain(state.slots(service.id).map(|(slot, _)| slot)).collect()
+}
+
+/// Whether a mount of a service stands for this name in some slot, or on some node. `data-{{.Task.Slot}}` does not stand for `data-old`.
+pub(super) fn stands_for(state: &State, service: &Service, mount: &Mount, name: &str) -> bool {
+    let spec = &*service.spec;
+    if volume::is_of_one_node(mount) {
+        return state.nodes().any(|node| volume::may_be_named_on(mount, spec, name, Some(node)));
+    }
+    possible_slots(state, service).into_iter().any(|slot| volume::name_in_slot(mount, spec, service.id, slot) == name)
 }
 
 /// Refuses to take a volume away from the paths of slots that have no task on a node now. The paths of a lost node do not

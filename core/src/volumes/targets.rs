@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::node_data::possible_slots;
+use super::node_data::stands_for;
 use super::transfers::{
     MoveRequest, binding_names, check_restore, check_target, ready_copy_of_writers, slots_mounting, volumes_to_move,
 };
@@ -153,23 +153,19 @@ pub fn plan_replacement(
     Ok(start(state, id, volumes, node, work, to.is_some()))
 }
 
-/// Whether a service has a volume of this name that is not local. `data-{{.Task.Slot}}` does not stand for `data-old`.
+/// Whether a service has a volume of this name that is not local.
 fn mounts_from_server(state: &State, service: &Service, name: &str) -> bool {
     let spec = &*service.spec;
-    let slots = possible_slots(state, service);
     let lasting = spec.mounts.iter().filter(|mount| !volume::is_of_one_task(mount));
-    lasting.filter(|mount| volume::local_mounts(spec).all(|local| local != *mount)).any(|mount| {
-        if volume::is_of_one_node(mount) {
-            return state.nodes().any(|node| volume::may_be_named_on(mount, spec, name, Some(node)));
-        }
-        slots.iter().any(|slot| volume::name_in_slot(mount, spec, service.id, *slot) == name)
-    })
+    lasting
+        .filter(|mount| volume::local_mounts(spec).all(|local| local != *mount))
+        .any(|mount| stands_for(state, service, mount, name))
 }
 
 /// Refuses to create a plain volume with which no task would start, since its mount names a device.
 fn check_has_no_device(state: &State, name: &str) -> Result<(), String> {
     for service in state.services_mounting(name).filter(|service| !service.removed) {
-        let mut mounts = service.spec.mounts.iter().filter(|mount| volume::may_be_named(mount, &service.spec, name));
+        let mut mounts = service.spec.mounts.iter().filter(|mount| stands_for(state, service, mount, name));
         if mounts.any(|mount| mount.volume.as_ref().is_some_and(|it| it.options.contains_key("device"))) {
             return Err(format!(
                 "{} mounts {name} from a device or a path, whose files GOAT does not replace; put them there yourself; if \

@@ -299,6 +299,15 @@ fn no_plain_volume_takes_the_place_of_a_device() {
 }
 
 #[test]
+fn the_device_of_a_slot_does_not_claim_a_similar_name() {
+    let mut spec = mounting("data-{{.Task.Slot}}", 1);
+    spec.mounts[0].volume.get_or_insert_default().options.insert("device".into(), "/dev/sdb".into());
+    let leader = running(spec);
+    assert!(forced_import(&leader, "data-old", TARGET).is_ok());
+    assert!(forced_import(&leader, "data-2", TARGET).is_err_and(|text| text.contains("from a device or a path")));
+}
+
+#[test]
 fn a_volume_leaves_the_path_of_a_service_without_tasks_only_if_its_node_is_lost() {
     let mut spec = with_logs();
     spec.mounts[1].source = "/srv/logs".into();
