@@ -86,6 +86,35 @@ mod tests {
         assert_eq!(end_of("", |seconds| 1_000_000 + seconds * 1_000), "120: has not answered for 120 s");
     }
 
+    /// Returns the second at which a store is given up, if that is within an hour. It answers only before `dies_at_s`.
+    async fn silence_at(probe_s: u64, dies_at_s: u64, progress_until_s: u64) -> Option<u64> {
+        let start = Instant::now();
+        let progress = Notify::new();
+        let probe = || async move {
+            sleep(Duration::from_secs(probe_s)).await;
+            start.elapsed().as_secs() < dies_at_s
+        };
+        let backup = async {
+            for _ in 0..progress_until_s {
+                sleep(Duration::from_secs(1)).await;
+                progress.notify_one();
+            }
+            sleep(Duration::from_secs(3_600)).await;
+        };
+        tokio::select! {
+            () = wait_for_silence(Duration::from_secs(120), &progress, probe) => Some(start.elapsed().as_secs()),
+            () = backup => None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_store_is_silent_two_minutes_after_its_last_answer_or_progress() {
+        assert_eq!(silence_at(0, 0, 0).await, Some(120));
+        assert_eq!(silence_at(900, 0, 300).await, Some(420));
+        assert_eq!(silence_at(10, 610, 0).await, Some(720));
+        assert_eq!(silence_at(90, u64::MAX, 0).await, None);
+    }
+
     #[test]
     fn a_store_that_is_retried_for_ever_is_given_up() {
         let retry = "Save(<data/1f>) returned error, retrying after 1s: 500";
