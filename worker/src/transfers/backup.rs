@@ -11,6 +11,7 @@ use goat_core::model::backup::{BackupMethod, BackupSettings};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
+use tokio::sync::Notify;
 
 use super::job::{Error, Job, blocking, life_of};
 use super::restic::process::{Process, is_full, is_locked};
@@ -226,17 +227,27 @@ async fn sync_mapped_files(job: &Job<'_>, name: &str) -> Result<(), Error> {
 }
 
 /// Reports restic's progress until its end.
-async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration) -> Result<(), Error> {
+async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration, on_progress: impl Fn()) -> Result<(), Error> {
     let mut last = BackupStatus::default();
     job.set_progress(|progress| progress.snapshot.clear());
     let read = |line: &str| {
         let Some(status) = serde_json::from_str(line).ok().filter(|status| *status != last) else { return false };
         last = status;
+        on_progress();
         job.set_bytes(last.bytes_done.max(last.total_bytes_processed), last.total_bytes);
         job.set_progress(|progress| progress.snapshot.clone_from(&last.snapshot_id));
         true
     };
     restic.follow(stall, read).await
+}
+
+/// Like [`follow`], while tasks are stopped or paused. They wait for a slow store only as long as it answers.
+async fn follow_files(job: &Job<'_>, restic: &Restic<'_>, process: &mut Process) -> Result<(), Error> {
+    let progress = Notify::new();
+    tokio::select! {
+        saved = follow(job, process, HOLD_STALL, || progress.notify_one()) => saved,
+        () = restic.wait_for_silence(HOLD_STALL, &progress) => Err(process.silence_error(HOLD_STALL)),
+    }
 }
 
 async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
@@ -249,14 +260,14 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
     let before = writers().await?;
     machine.check_unwritten(name).await?;
     let mut process = restic.start_backup(name, tags, Some(&dir), false)?;
-    let mut saved = follow(job, &mut process, HOLD_STALL).await;
+    let mut saved = follow_files(job, restic, &mut process).await;
     if let Err(error) = &saved
         && process.has_damaged_parent()
     {
         forget_incomplete(job, restic, error).await?;
         job.warn("an earlier backup in the store is damaged, so all files were read; `restic check` names it");
         process = restic.start_backup(name, tags, Some(&dir), true)?;
-        saved = follow(job, &mut process, HOLD_STALL).await;
+        saved = follow_files(job, restic, &mut process).await;
     }
     drop(process);
     // A paused task that is stopped continues, and writes until its end.
@@ -291,9 +302,9 @@ async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) ->
     let spool = Spool::new(job.machine.identity.root())?;
     tokio::select! {
         dumped = try_join(dump::run(job, order, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
-        saved = follow(job, &mut restic, DUMP_STALL) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
+        saved = follow(job, &mut restic, DUMP_STALL, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
     drop(input);
     restic.close_input();
-    follow(job, &mut restic, DUMP_STALL).await
+    follow(job, &mut restic, DUMP_STALL, || ()).await
 }

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tokio::process::Command;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tracing::debug;
 
 use super::file_search::has_entries;
@@ -220,7 +220,17 @@ impl<'a> Restic<'a> {
     /// Tells a store that does not answer from one with a long list.
     async fn probe(&self) -> Result<(), Error> {
         tokio::time::sleep(PROBE_DELAY).await;
-        self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await.map(drop)
+        self.read_config(OPEN_TIMEOUT).await
+    }
+
+    /// restic never caches this file.
+    async fn read_config(&self, limit: Duration) -> Result<(), Error> {
+        self.run(&["--no-lock", "cat", "config"], limit).await.map(drop)
+    }
+
+    /// Returns after `limit` in which `progress` was not notified, and the store has not answered a second restic.
+    pub async fn wait_for_silence(&self, limit: Duration, progress: &Notify) {
+        deadline::wait_for_silence(limit, progress, move || async move { self.read_config(limit).await.is_ok() }).await;
     }
 
     async fn read_version(&self) -> Result<String, Error> {

@@ -5,13 +5,16 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// The bytes between two samples that count as traffic. The renewal of a lock takes fewer.
 const MIN_TRAFFIC_BYTES: u64 = 32 << 10;
 /// Traffic alone stretches a time limit at most so many times. restic's client for S3 repeats requests without a report.
 const MAX_STRETCH: u32 = 15;
+/// Time without progress or an answer after which a store is asked again.
+const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// A part of restic's report of a request that it repeats.
 const RETRY: &str = "returned error, retrying";
 
@@ -31,6 +34,29 @@ pub(super) struct Deadline {
 pub(super) fn bytes_read_by(process_id: u32) -> Option<u64> {
     let counters = std::fs::read_to_string(format!("/proc/{process_id}/io")).ok()?;
     counters.lines().find_map(|line| line.strip_prefix("rchar: "))?.parse().ok()
+}
+
+/// Returns after `limit` without progress and without a successful probe. Traffic does not prove that a store is there, since restic
+/// also reads its files for the uploads that it repeats.
+pub(super) async fn wait_for_silence<F: Future<Output = bool>>(
+    limit: Duration,
+    progress: &Notify,
+    probe: impl Fn() -> F,
+) {
+    loop {
+        let answer = async {
+            sleep(PROBE_INTERVAL).await;
+            while !probe().await {
+                sleep(PROBE_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = progress.notified() => {}
+            () = answer => {}
+            () = sleep(limit) => return,
+        }
+    }
 }
 
 impl Deadline {

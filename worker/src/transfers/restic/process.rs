@@ -179,6 +179,13 @@ impl Process {
         }
     }
 
+    /// Returns the error about a store that has not answered, with restic's reports.
+    pub fn silence_error(&self, limit: Duration) -> Error {
+        let store = self.repository();
+        let text = format!("the store {store} has not answered for {} s. {}", limit.as_secs(), self.errors.text());
+        Error::permanent(text.trim_end())
+    }
+
     /// Whether a backup has failed over an earlier one.
     pub fn has_damaged_parent(&self) -> bool {
         self.damage.of(DamageKind::Parent).is_some()
