@@ -163,6 +163,12 @@ mod tests {
         assert!(has_only_printed("pg_restore --clean -f -", printed));
         assert!(!has_only_printed("sh -c pg_restore -f - | psql -a", printed));
         assert!(!has_only_printed("pg_restore -d app", "goat-unread 0"));
+        for line in ["pg_restore -f /tmp/sql", "sh -c /usr/bin/pg_restore -c --file=sql"] {
+            assert!(has_only_printed(line, ""), "{line}");
+        }
+        for line in ["sh -c pg_restore -f a && psql -f a", "pg_restore.sh -f", "sh -c pg_restore -d $(cut -f1 a)"] {
+            assert!(!has_only_printed(line, ""), "{line}");
+        }
     }
 
     #[test]
