@@ -105,7 +105,7 @@ async fn pass(
     errors.check_with(&mut output, "load", command.exit_code().await?)?;
     if has_only_printed(&command_line, &output.tail()) {
         return Err(Error::permanent(
-            "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f -`",
+            "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f`",
         ));
     }
     if output.tail().contains(END_OF_POSTGRES_DUMP) {
@@ -116,10 +116,13 @@ async fn pass(
     if has_count { check_count(&output.tail(), dump_bytes) } else { Ok(()) }
 }
 
-/// Whether pg_restore has written its SQL to the output, and nothing in the command may have executed it too, as `psql -a` does.
+/// Whether pg_restore has written its SQL to the output or a file, and nothing in the command may have executed it too, as `psql -a` does.
 fn has_only_printed(command_line: &str, output: &str) -> bool {
     let may_have_client = command_line.contains("psql") || command_line.contains(['|', '&', ';', '\n']);
-    command_line.contains("pg_restore") && !may_have_client && output.contains(END_OF_POSTGRES_DUMP)
+    let words = command_line.split(' ').skip_while(|word| !Path::new(word).ends_with("pg_restore"));
+    let mut own_words = words.take_while(|word| !word.contains(['(', '`']));
+    let has_file = own_words.any(|word| word.starts_with("-f") || word.starts_with("--file"));
+    command_line.contains("pg_restore") && !may_have_client && (has_file || output.contains(END_OF_POSTGRES_DUMP))
 }
 
 /// Fails if the output lacks its count, or the command has left the dump or much of it unread.
