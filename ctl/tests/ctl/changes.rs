@@ -1,8 +1,10 @@
 //! Changes, and waiting until they have taken effect.
 
 use serde_json::json;
+use tonic::Code;
 
 use crate::cluster::{PREPARING, TaskBehavior, task};
+use crate::control::Fault;
 use crate::manager::Manager;
 use crate::run::start;
 
@@ -132,4 +134,19 @@ async fn transfer_leader_prints_the_new_leader() {
     let manager = Manager::start();
     let ended = manager.goatctl("operator raft transfer-leader --to m2").await;
     assert_eq!(ended.lines(), ["m2 is the leader, term 4"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_scale_down_warns_of_image_volumes_and_does_so_first() {
+    let warning = "each task of web that ends loses its data in \"/data\"";
+    let manager = Manager::start().with_service("web", 2).with_image_volume();
+    for (line, warns) in
+        [("scale web 2", false), ("scale web 3", false), ("scale web 2", true), ("update web --replicas 1", true)]
+    {
+        let ended = manager.goatctl(&format!("service {line} -d")).await;
+        assert_eq!(ended.assert_success().stderr.contains(warning), warns, "{ended:?}");
+    }
+    // The service and the nodes are read first.
+    manager.set_fault_after(2, Fault::Refuse(Code::FailedPrecondition, "refused"));
+    manager.goatctl("service scale web 0").await.assert_failure(1, warning);
 }

@@ -146,3 +146,13 @@ async fn final_errors_have_their_exit_code_and_are_not_retried() {
     manager.inject([Fault::Refuse(Code::DeadlineExceeded, "not committed in time")]);
     assert_eq!(manager.goatctl("node ls -q").await.lines(), ["w1"], "that one is worth another try");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_locked_manager_without_the_metadata_gets_the_hint_to_unlock() {
+    let manager = Manager::start();
+    manager.set_default_fault(Some(Fault::Refuse(
+        Code::Unavailable,
+        "the manager is locked; run `goatctl cluster unlock`",
+    )));
+    manager.goatctl("node ls --timeout 1s").await.assert_failure(5, "hint: `goatctl cluster unlock`");
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use goat_proto::v1::control_server::ControlServer;
-use goat_proto::v1::{Event, ServiceSpec};
+use goat_proto::v1::{Event, ImageInfo, ServiceSpec};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -72,6 +72,14 @@ impl Manager {
 
     pub fn with_service(self, name: &str, replicas: u32) -> Self {
         self.state().create(ServiceSpec { name: name.into(), image: "echo:1".into(), replicas, ..Default::default() });
+        self
+    }
+
+    /// Lets the image of all services declare a volume at `/data`.
+    pub fn with_image_volume(self) -> Self {
+        let reference = goat_core::model::image::listed_reference("echo:1");
+        let image = ImageInfo { reference, size_bytes: 1, volumes: vec!["/data".into()] };
+        self.state().nodes[0].inventory.get_or_insert_default().images.push(image);
         self
     }
 

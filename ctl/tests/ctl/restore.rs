@@ -106,3 +106,17 @@ async fn a_large_restore_is_divided_into_several_commands() {
     manager.inject([Fault::None, Fault::None, Fault::None, Fault::None].into_iter().chain(again));
     manager.goatctl(&restore).await.assert_failure(1, "8 of 20 services were restored");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_warns_of_image_volumes_before_it_asks() {
+    let (_dir, path, manager) = setup();
+    let manager = manager.with_image_volume();
+    for (replicas, args, warns) in [(1, vec![], false), (3, vec![], true), (2, vec!["other".to_owned()], true)] {
+        let spec = ServiceSpec { name: "a".into(), image: "echo:1".into(), replicas, args, ..Default::default() };
+        manager.state().services[0].spec = Some(spec);
+        let ended = manager.goatctl(&format!("operator snapshot restore {}", path.display())).await;
+        ended.assert_failure(2, "no terminal to ask");
+        assert_eq!(ended.stderr.contains("each task of a that ends loses its data in \"/data\""), warns, "{ended:?}");
+    }
+    assert!(manager.state().restores.is_empty());
+}

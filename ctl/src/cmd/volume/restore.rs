@@ -113,13 +113,17 @@ fn keeps_later_tables(command: &[String]) -> bool {
 async fn warn_about_users(context: &CommandContext, volume: &str) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
     if let Some(used) = mounted_instead(&volumes, volume) {
-        print_stderr(&format!(
-            "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
-             repeat this command with `--as {used} --force`"
-        ));
+        print_stderr(&unmounted_warning(volume, &used));
     }
     let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
     steps::name_completed(context, volume, &users).await
+}
+
+fn unmounted_warning(volume: &str, used: &str) -> String {
+    format!(
+        "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
+         repeat this command with `--as {used} --force`"
+    )
 }
 
 /// Returns the other name of a project directory's volume, if services mount only that one.
@@ -396,6 +400,17 @@ mod tests {
             ["a", "b"].map(|name| Volume { name: name.into(), services: vec!["db".into()], ..Volume::default() });
         let refusal = check_empty_start(&volumes[0], &volumes, true).unwrap_err().to_string();
         assert!(refusal.contains("rm b --forget`, repeat this command, and then restore b"), "{refusal}");
+    }
+
+    #[test]
+    fn the_commands_in_hints_lack_force() {
+        let lost = |name: &str| Volume { name: name.into(), services: vec!["db".into()], ..Volume::default() };
+        let spare = Volume { is_spare: true, node_state: "ready".into(), ..lost("a") };
+        let refusal = |others: &[Volume]| check_empty_start(&lost("a"), others, true).unwrap_err().to_string();
+        let spares = [spare.clone(), spare];
+        for text in [unmounted_warning("a", "b"), refusal(&spares[..1]), refusal(&spares), refusal(&[lost("b")])] {
+            assert!(text.split('`').skip(1).step_by(2).all(|command| !command.contains("--force")), "{text}");
+        }
     }
 
     #[test]
