@@ -121,8 +121,8 @@ async fn warn_about_users(context: &CommandContext, volume: &str) -> Result<(), 
 
 fn unmounted_warning(volume: &str, used: &str) -> String {
     format!(
-        "warning: no service mounts {volume}, since the stack has {used} for that directory; to replace its data, \
-         repeat this command with `--as {used} --force`"
+        "warning: no service mounts {volume}, since the stack has {used} for that directory; save that with \
+         `goatctl volume export {used} {used}.tar`; a restore into it needs --as and --force, since it replaces all its files"
     )
 }
 
@@ -199,14 +199,15 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
         return Err(Failure::failed(format!("{} have earlier copies of {name}, so no task would start empty", several.join(", ")))
             .with_hint(format!(
                 "one may be newer than the dump: save each with `goatctl volume export {name} FILE.tar --node NODE`, delete those \
-                 that you do not want with `goatctl volume rm {name} --node NODE --force`, and repeat this command"
+                 that you do not want with `goatctl volume rm {name} --node NODE`, which needs --force, and repeat this command"
             )));
     }
     if let Some(spare) = spares.first() {
         let on = &spare.node;
         let reader = if lost.is_per_node { "; first remove the service that reads it on every node" } else { "" };
-        let removal =
-            format!("`goatctl volume rm {name} --node {on} --force` (with --forget if that node is lost{reader})");
+        let removal = format!(
+            "`goatctl volume rm {name} --node {on}` (it needs --force, and also --forget if that node is lost{reader})"
+        );
         let hint = if spare.is_older_than_backup {
             format!(
                 "that copy is older than the last backup; in case the backup cannot be read, save the copy with `goatctl volume export \
@@ -234,7 +235,7 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             "a task can load the dump only with its other volume {other}, which is lost too"
         ))
         .with_hint(format!(
-            "if `goatctl volume backups {other}` lists backups of files, first run `goatctl volume restore {other} --force`; \
+            "if `goatctl volume backups {other}` lists backups of files, first run `goatctl volume restore {other}`; \
              otherwise it must start empty too: run `goatctl volume rm {other} --forget`, repeat this command, and then restore \
              {other} if it has a dump"
         )));
