@@ -109,6 +109,11 @@ enum AttemptError {
     Retry { manager: usize, why: String, is_reached: bool, is_locked: bool },
 }
 
+/// Whether an error says that the manager is locked. Managers of earlier releases say so only in the text.
+fn is_from_locked_manager(status: &Status) -> bool {
+    status.metadata().contains_key(goat_proto::LOCKED) || status.message().starts_with("the manager is locked")
+}
+
 /// Requests all pages and collects their rows in the first reply.
 macro_rules! all_pages {
     ($client:ident, $request:expr, $call:expr, $rows:ident) => {{
@@ -298,7 +303,7 @@ impl Client {
             connected.map_err(|why| AttemptError::Retry { manager, why, is_reached: false, is_locked: false })?;
         let left = left.saturating_sub(started.elapsed());
         let outcome = timeout(left, call(channel, left)).await;
-        let is_locked = matches!(&outcome, Ok(Err(status)) if status.metadata().contains_key(goat_proto::LOCKED));
+        let is_locked = matches!(&outcome, Ok(Err(status)) if is_from_locked_manager(status));
         let (why, is_reached) = match outcome {
             Ok(Ok(reply)) => {
                 self.preferred.set(manager);
