@@ -65,6 +65,9 @@ pub async fn scale(
         // The change has its own refusals.
         Err(_) => None,
     };
+    if let Some(before) = &before {
+        changed_mounts::warn_about_scale_down(&context.client, before, replicas).await;
+    }
     let request = ScaleServiceRequest { request_id: new_request_id(), reference: reference.clone(), replicas };
     let reply = context.client.unary(request, Control::scale_service).await.map_err(with_option_names)?;
     if let Some(before) = before {

@@ -132,6 +132,7 @@ async fn update_with_retries(
             && let (Ok(old), Ok(new)) = (spec_of(Some(&seen)), spec_of(Some(&wanted)))
         {
             changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
+            changed_mounts::warn_about_scale_down(&context.client, &old, new.replicas()).await;
         }
         if let Some(reply) = try_update(context, reference, (before.version, &wanted), patch.force, message).await? {
             return Ok((before, wanted, reply));

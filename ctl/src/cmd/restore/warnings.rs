@@ -8,7 +8,7 @@ use goat_core::state::command::ServiceChange;
 
 use super::risks::ClusterView;
 use crate::client::Client;
-use crate::cmd::changed_mounts::{has_tasks, lost_paths};
+use crate::cmd::changed_mounts::{has_tasks, warn_about_lost_paths};
 use crate::exit::print_stderr;
 use crate::wait::{CompletionWait, PollResult, ProgressDisplay, WaitCondition};
 
@@ -18,18 +18,16 @@ pub(super) async fn print(client: &Client, changes: &[ServiceChange], cluster: &
     for change in changes {
         let now = present().find(|now| now.id == change.id).map(|now| &now.spec).filter(|spec| has_tasks(spec));
         let saved = change.spec.as_deref().filter(|spec| has_tasks(spec));
-        if now.zip(saved).is_some_and(|(now, saved)| can_keep_tasks(now, saved)) {
-            continue;
+        let keeps_tasks = now.zip(saved).is_some_and(|(now, saved)| can_keep_tasks(now, saved));
+        let scales_down = now.zip(saved).is_some_and(|(now, saved)| saved.replicas() < now.replicas());
+        if let Some(now) = now
+            && (scales_down || !keeps_tasks)
+        {
+            warn_about_lost_paths(&cluster.nodes, now);
         }
-        if let Some(now) = now {
-            let name = &now.name;
-            for path in lost_paths(&cluster.nodes, now) {
-                print_stderr(&format!(
-                    "warning: {name} loses the data in {path:?}, where only its image declares a volume"
-                ));
-            }
-        }
-        if let Some(saved) = saved {
+        if let Some(saved) = saved
+            && !keeps_tasks
+        {
             print_open_steps(client, saved, &unchanged).await;
         }
     }
