@@ -43,8 +43,9 @@ pub async fn import(context: &CommandContext, mut args: VolumeImportArgs) -> Res
         node: args.to.clone().unwrap_or_default(),
         force: args.force,
     };
-    if request.force {
-        set_aside::confirm_replacement(client, std::slice::from_ref(&request.volume), &request.node).await?;
+    if request.force && args.to.is_some() {
+        let volumes = client.list_volumes().await?;
+        set_aside::confirm_replacement(&volumes, std::slice::from_ref(&request.volume), &request.node)?;
     }
     let started = client.unary(request, TransfersClient::import_volume).await?;
     let (sender, parts) = mpsc::channel(QUEUED_PARTS);

@@ -56,17 +56,18 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
             "tables that were created after the backup stay; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md",
         );
     }
-    if !load_command.is_empty() && new_name.is_none() {
-        let volumes = context.client.list_volumes().await?;
-        if let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it)) {
-            // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
-            let backups = read_store(context, &name, None, store.clone()).await?;
-            check_dump(&backups, lost, &snapshot)?;
-            check_last_is_listed(&backups, &row, &store, &snapshot)?;
-            check_empty_start(lost, &volumes, force)?;
-            check_wants_task(context, lost).await?;
-            start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
-        }
+    let volumes = context.client.list_volumes().await?;
+    if !load_command.is_empty()
+        && new_name.is_none()
+        && let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it))
+    {
+        // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
+        let backups = read_store(context, &name, None, store.clone()).await?;
+        check_dump(&backups, lost, &snapshot)?;
+        check_last_is_listed(&backups, &row, &store, &snapshot)?;
+        check_empty_start(lost, &volumes, force)?;
+        check_wants_task(context, lost).await?;
+        start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
     }
     let request = RestoreVolumeRequest {
         request_id: new_request_id(),
@@ -79,7 +80,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         new_volume: new_name.unwrap_or_default(),
         volume: name.clone(),
     };
-    let started = start(context, request).await?;
+    let started = start(context, request, &volumes).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
             "if damaged files keep the task from starting, save them and start empty: `goatctl service scale SERVICE 0 && \
@@ -91,14 +92,18 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     })
 }
 
-async fn start(context: &CommandContext, request: RestoreVolumeRequest) -> Result<Transfer, Failure> {
+async fn start(
+    context: &CommandContext,
+    request: RestoreVolumeRequest,
+    volumes: &[Volume],
+) -> Result<Transfer, Failure> {
     if request.force && request.load_command.is_empty() {
         let replaced = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
-        set_aside::confirm_replacement(&context.client, std::slice::from_ref(replaced), &request.node).await?;
+        set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
     }
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {
-        warn_about_users(context, volume).await?;
+        warn_about_users(context, volume, volumes).await?;
     }
     Ok(started)
 }
@@ -110,12 +115,11 @@ fn keeps_later_tables(command: &[String]) -> bool {
 }
 
 /// Names the services that will not see the restored data, or not run again with it.
-async fn warn_about_users(context: &CommandContext, volume: &str) -> Result<(), Failure> {
-    let volumes = context.client.list_volumes().await?;
-    if let Some(used) = mounted_instead(&volumes, volume) {
+async fn warn_about_users(context: &CommandContext, volume: &str, volumes: &[Volume]) -> Result<(), Failure> {
+    if let Some(used) = mounted_instead(volumes, volume) {
         print_stderr(&unmounted_warning(volume, &used));
     }
-    let users = steps::with_their_stacks(context, steps::services_of(&volumes, volume)).await?;
+    let users = steps::with_their_stacks(context, steps::services_of(volumes, volume)).await?;
     steps::name_completed(context, volume, &users).await
 }
 

@@ -2,16 +2,14 @@
 
 use goat_proto::v1::Volume;
 
-use crate::client::Client;
 use crate::cmd::confirmation;
 use crate::exit::{Failure, print_stderr};
 
 /// Warns of each such copy on the node of `--to`, and asks on a terminal. The managers never choose one themselves.
-pub(super) async fn confirm_replacement(client: &Client, names: &[String], to: &str) -> Result<(), Failure> {
+pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str) -> Result<(), Failure> {
     if to.is_empty() {
         return Ok(());
     }
-    let volumes = client.list_volumes().await?;
     for Volume { name, node, .. } in volumes.iter().filter(|copy| is_replaced(copy, names, to)) {
         print_stderr(&format!(
             "warning: this replaces the copy on {node}, which was set aside and may have data that no other copy of {name} has"

@@ -245,7 +245,7 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     }
     if force {
         let moved = if all { set_aside::with_linked(&volumes, &left) } else { left.clone() };
-        set_aside::confirm_replacement(&context.client, &moved, &node).await?;
+        set_aside::confirm_replacement(&volumes, &moved, &node)?;
     }
     let started =
         start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
