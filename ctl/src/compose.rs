@@ -46,7 +46,7 @@ pub use archive::PackedFile;
 pub use field::Finding;
 pub use files::StackFile;
 pub use networks::{ImplicitNetwork, default_network};
-pub use seeds::SentDirectory;
+pub use seeds::{SentDirectory, archive_at};
 
 /// The label that names a service's stack. Docker's tools use the same one.
 pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;

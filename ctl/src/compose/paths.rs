@@ -19,7 +19,7 @@ use goat_proto::v1;
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
 use super::ignored::Ignored;
-use super::seeds::{Destination, Seeds, SentDirectory, import_hint};
+use super::seeds::{Destination, Seeds, SentDirectory, archive_at, import_hint};
 use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
@@ -166,10 +166,11 @@ fn warn_about_own_volume(field: &Field<'_>, outer: &str, existing: Option<&str>)
 
 /// Whether a running service has a read-only archive at a target.
 fn is_sent_read_only(target: &str, context: &Context<'_>) -> bool {
-    context.target.current.iter().any(|spec| {
-        spec.files.iter().any(|file| file.is_archive && file.target == target)
-            && spec.mounts.iter().all(|mount| mount.target != target)
-    })
+    context
+        .target
+        .current
+        .iter()
+        .any(|spec| archive_at(spec, target).is_some() && spec.mounts.iter().all(|mount| mount.target != target))
 }
 
 fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignored: &Ignored<'_>) -> Kinds<'a> {

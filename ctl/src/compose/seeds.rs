@@ -6,10 +6,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::ServiceFile;
 use goat_core::model::file::{
     ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, is_narrowed_by_checkout,
 };
+use goat_core::model::{ServiceFile, ServiceSpec};
 use goat_proto::v1;
 
 use super::archive::{self, Access, Covered, Packed, PackedFile, Selection};
@@ -85,8 +85,7 @@ impl<'a> Seeds<'a> {
         let mut seeds = Vec::new();
         for spec in &self.target.current {
             for mount in spec.mounts.iter().filter(|mount| mount.source == to.volume && mount.subpath == to.subpath) {
-                let files = spec.files.iter().filter(|file| file.is_archive && file.target == mount.target);
-                seeds.extend(files.map(|file| (spec.name.as_str(), file)));
+                seeds.extend(archive_at(spec, &mount.target).map(|file| (spec.name.as_str(), file)));
             }
         }
         seeds
@@ -244,6 +243,11 @@ fn equivalents(dir: &Path, selection: Selection<'_>, packed: &Packed) -> Vec<Vec
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// Returns the archive that a service gets at a target. A valid spec has at most one.
+pub fn archive_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a ServiceFile> {
+    spec.files.iter().find(|file| file.is_archive && file.target == target)
 }
 
 /// The command lacks `--force`, so that pasting it destroys nothing.

@@ -21,6 +21,7 @@ use crate::cmd::confirmation;
 use crate::cmd::restore::current_services;
 use crate::command_context::CommandContext;
 use crate::compose::DependencyCondition;
+use crate::compose::archive_at;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::exit::{Exit, Failure, print_stderr};
 
@@ -346,7 +347,7 @@ async fn plan_return(
     // Its steps were removed with it. They have done their work, and might fail on data that newer ones have changed.
     let mut spec = old.spec.clone();
     spec.placement.after.retain(|step| current_spec(staying, step).is_some());
-    if spec.files.iter().any(|file| file.is_archive && spec.mounts.iter().any(|mount| mount.target == file.target)) {
+    if spec.mounts.iter().any(|mount| archive_at(&spec, &mount.target).is_some()) {
         spec.labels.insert(RETURN_LABEL.into(), Vec::from_iter(rename.in_the_way.iter().map(String::as_str)).join(","));
     }
     // Under its old id, a node would see a restart, and keep the files that were sent for the heir.

@@ -18,8 +18,9 @@ use crate::cmd::exec::find_task;
 use crate::cmd::file;
 use crate::command_context::CommandContext;
 use crate::compose::plan::current_spec;
-use crate::compose::{PackedFile, SentDirectory, Stack, StackFile, StackService};
+use crate::compose::{PackedFile, SentDirectory, Stack, StackFile, StackService, archive_at};
 use crate::exit::{Failure, print_stderr};
+use crate::rows::spec_of;
 
 /// Files of a directory that a real run names. A dry run names all.
 const MAX_SHOWN: usize = 20;
@@ -56,7 +57,7 @@ fn writers_of<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, volume: &str) ->
     let mut writers = Vec::new();
     for spec in specs {
         for mount in spec.mounts.iter().filter(|mount| mount.source == volume && mount.subpath.is_empty()) {
-            let archive = spec.files.iter().find(|file| file.is_archive && file.target == mount.target);
+            let archive = archive_at(spec, &mount.target);
             writers.extend(archive.map(|file| Writer { service: spec.name.clone(), archive: file.clone() }));
         }
     }
@@ -140,8 +141,8 @@ fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
 /// Warns about the files of a restore or an import that those of the running revision have replaced.
 pub async fn report_displaced(client: &Client, volume: &str) {
     let services = client.list_services(None).await.map(|reply| reply.services).unwrap_or_default();
-    for spec in services.iter().flat_map(|service| &service.spec) {
-        let has_seed = |target: &str| spec.files.iter().any(|file| file.is_archive && file.target == target);
+    for spec in services.iter().filter_map(|service| spec_of(service.spec.as_ref()).ok()) {
+        let has_seed = |target: &str| archive_at(&spec, target).is_some();
         for mount in spec.mounts.iter().filter(|mount| mount.source == volume && has_seed(&mount.target)) {
             let request = GetTaskRequest { reference: format!("{}.1", spec.name), ..GetTaskRequest::default() };
             let Ok(Some(task)) = client.unary(request, Control::get_task).await.map(|reply| reply.task) else {

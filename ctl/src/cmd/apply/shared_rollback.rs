@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use goat_core::model::{Mount, ServiceSpec, UpdateState};
+use goat_core::model::{Mount, ServiceFile, ServiceSpec, UpdateState};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::{ListRevisionsRequest, RollBackServiceRequest};
 
@@ -15,6 +15,7 @@ use crate::cmd::restore::current_services;
 use crate::cmd::rollback_data;
 use crate::cmd::service::wait_for_convergence;
 use crate::command_context::CommandContext;
+use crate::compose::archive_at;
 use crate::compose::plan::{PlannedService, current_spec};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -24,13 +25,8 @@ const REMEDY: &str = "apply a corrected project, or the earlier one, so that all
 
 /// Returns the mounts into which `spec` sends files that `other` does not send.
 fn differing_mounts<'a>(spec: &'a ServiceSpec, other: Option<&ServiceSpec>) -> Vec<&'a Mount> {
-    let mut mounts = Vec::new();
-    for file in spec.files.iter().filter(|file| file.is_archive) {
-        if other.is_none_or(|other| !other.files.contains(file)) {
-            mounts.extend(spec.mounts.iter().filter(|mount| mount.target == file.target));
-        }
-    }
-    mounts
+    let differs = |file: &ServiceFile| other.is_none_or(|other| !other.files.contains(file));
+    spec.mounts.iter().filter(|mount| archive_at(spec, &mount.target).is_some_and(differs)).collect()
 }
 
 fn overlap(a: &Mount, b: &Mount) -> bool {
