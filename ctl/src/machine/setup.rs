@@ -148,7 +148,7 @@ async fn check_membership(client: &Client, machine: &NewMachine, members: &Membe
     let has_other_node = members.node_named(name).is_some_and(|node| !remote.is_node(node));
     if has_other_node || members.managers.iter().any(|peer| peer.name == *name && !remote.has_address_of(peer)) {
         let hint = format!(
-            "choose another with --machine-name, or run `goatctl machine rm --force {name}` if that one is lost"
+            "choose another with --machine-name; if that one is lost, `goatctl machine rm` with --force removes {name}"
         );
         return Err(remote.failure(&format!("another machine has the name {name}"), hint));
     }
