@@ -298,3 +298,11 @@ def test_dumps_with_another_command_are_a_series_of_their_own(cluster: Cluster, 
         expect(cluster.goatctl("status"), "--confirm")
     cluster.goatctl("volume", "backup", "data", "--pause")
     expect(cluster.refusal("volume", "restore", "data", "--force", *DUMP[2:]), "another command")
+
+
+def test_dumps_by_hand_of_two_databases_both_stay_next_to_a_schedule(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, *DUMP, "--schedule", "0 3 29 2 *", "--keep-last", 1))
+    for command in ("echo wiki", "echo shop", "echo shop"):
+        cluster.goatctl("volume", "backup", "data", "--dump", command)
+    assert len(cluster.read("volume", "backups", "data")) == 2
