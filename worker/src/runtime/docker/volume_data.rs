@@ -32,13 +32,9 @@ fn local(mut volume: Volume) -> LocalVolume {
     }
 }
 
-async fn create(
-    runtime: &DockerRuntime,
-    name: String,
-    mut labels: HashMap<String, String>,
-    driver_opts: Option<HashMap<String, String>>,
-) -> Result<Volume, Error> {
+async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<String, String>) -> Result<Volume, Error> {
     labels.insert(labels::NODE.into(), runtime.node.to_string());
+    let driver_opts = Some(volumes::options_against_prunes());
     let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), driver_opts, ..Default::default() };
     with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
 }
@@ -79,7 +75,7 @@ impl VolumeData for DockerRuntime {
         labels.insert(labels::TRANSFER.into(), transfer.to_string());
         labels.extend(cluster.map(|cluster| (labels::CLUSTER.into(), cluster.to_string())));
         labels.extend(life.map(|life| (labels::LIFE.into(), life.to_string())));
-        create(self, name.to_owned(), labels, Some(volumes::options_against_prunes())).await.map(local)
+        create(self, name.to_owned(), labels).await.map(local)
     }
 
     async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
@@ -90,7 +86,7 @@ impl VolumeData for DockerRuntime {
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {
         let labels = [(labels::STAGING.into(), transfer.to_string())].into();
-        Ok(create(self, staging_name(transfer), labels, None).await?.mountpoint.into())
+        Ok(create(self, staging_name(transfer), labels).await?.mountpoint.into())
     }
 
     async fn staged_transfers(&self) -> Result<Vec<TransferId>, Error> {
