@@ -79,17 +79,19 @@ def test_settings_that_a_task_saves_at_its_end_are_kept_and_return_with_a_rollba
 
 def test_a_conflict_with_a_running_task_stops_nothing(project: Project) -> None:
     project.define(web=service("./conf:/conf"))
-    project.write("conf/settings", "one")
+    project.write("conf/my settings", "one")
     project.apply()
-    project.inside("web", "echo own >/conf/settings")
+    project.inside("web", "echo own >'/conf/my settings'")
     tasks = project.cluster.running("app-web")
-    project.write("conf/settings", "two")
-    (remedy, *_) = re.findall(r"`goatctl (exec .*?)`", project.refusal())
+    project.write("conf/my settings", "two")
+    refusal = project.refusal()
+    expect(refusal, "`goatctl cp app-web.1:'/conf/my settings' './from-task.my settings'`")
+    (remedy, *_) = re.findall(r"`goatctl (exec .*?)`", refusal)
     assert [task["id"] for task in project.cluster.running("app-web")] == [tasks[0]["id"]]
-    assert project.inside("web", "cat /conf/settings") == "own"
+    assert project.inside("web", "cat '/conf/my settings'") == "own"
     project.cluster.goatctl(*shlex.split(remedy))
     project.change("resume", "web")
-    assert project.inside("web", "cat /conf/settings") == "two"
+    assert project.inside("web", "cat '/conf/my settings'") == "two"
 
 
 def test_steps_get_the_new_files_and_a_failed_one_leaves_the_old_ones(project: Project) -> None:
@@ -518,7 +520,7 @@ def test_apply_names_a_file_that_it_sets_aside_although_the_first_writer_has_no_
     project.write("conf/settings", "1")
     project.apply()
     project.write("conf/settings", "2")
-    expect(project.apply(), "app-web had changed /conf/settings")
+    expect(project.apply(), "app-web had changed /conf/settings", "/settings ./from-task.settings")
 
 
 @pytest.mark.requires("git")
