@@ -22,6 +22,23 @@ pub fn list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     }
 }
 
+/// Returns a text as one word of a shell.
+pub(crate) fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Returns a path as one word of a shell, with quotes only if it needs them.
+pub fn shell_path(path: &str) -> String {
+    let is_plain = path.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
+    if is_plain { path.to_owned() } else { quoted(path) }
+}
+
+/// Returns the command that fetches a task's version of a sent file. Under its own name, it could replace the project's.
+pub fn fetch_command(task: &str, path: &str) -> String {
+    let name = path.rsplit_once('/').map_or(path, |(_, name)| name);
+    format!("goatctl cp {task}:{} {}", shell_path(path), shell_path(&format!("./from-task.{name}")))
+}
+
 /// Formats a duration in one unit, rounded down, as in `5 min`.
 pub fn rough_duration(ms: u64) -> String {
     match ms / 1_000 {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{Finding, Prediction, Predictor};
 use crate::model::backup::BackupMethod;
+use crate::model::text::quoted;
 use crate::model::{Constraint, Mode, OnDisconnect, Port, Protocol, ServiceId, ServiceSpec, volume};
 use crate::state::State;
 use crate::state::command::Action;
@@ -41,11 +42,6 @@ impl From<&str> for Remedy {
     fn from(text: &str) -> Self {
         text.to_owned().into()
     }
-}
-
-/// Returns a text as one word of a shell.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 fn update(id: ServiceId, spec: &ServiceSpec, options: &str, change: impl FnOnce(&mut ServiceSpec)) -> Remedy {

@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by_checkout};
+use goat_core::model::text::fetch_command;
 use goat_core::model::{FileKind, Mode, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
@@ -131,9 +132,10 @@ impl List {
 
 fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
     let (path, place) = (path.display(), place.display());
+    let fetch = fetch_command(&format!("{service}.1"), &format!("{target}/{place}"));
     let text = format!(
         "warning: {service} had changed {target}/{path}, too; the project's version has replaced it. To get the \
-         task's: goatctl cp {service}.1:{target}/{place} ."
+         task's: {fetch}"
     );
     print_stderr(&text.replace(char::is_control, "?"));
 }

@@ -21,6 +21,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+use goat_core::model::text::{fetch_command, shell_path};
 use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
 use serde::{Deserialize, Serialize};
 
@@ -120,10 +121,12 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         if let Some(first) = conflicts.first() {
             let task = format!("{}.{}", predecessor.meta.service, predecessor.meta.slot);
             let path = format!("{}/{}", target.file.target, first.display());
+            let fetch = fetch_command(&task, &path);
+            let path = shell_path(&path);
             let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
             return Err(target.failed(format_args!(
                 "{} has changed in the project and in the task{more}; get the task's version with \
-                 `goatctl cp {task}:{path} .`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then \
+                 `{fetch}`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then \
                  `goatctl service resume {}` continues the update",
                 first.display(),
                 predecessor.meta.service
