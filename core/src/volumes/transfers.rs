@@ -28,6 +28,10 @@ pub const NODE_WAIT_MS: u64 = 600_000;
 pub const ONE_OFF_WAIT_MS: u64 = 3_600_000;
 /// Time for which a node, and the task of a dump, must be back before the backup that they have missed is repeated.
 pub const RETURN_WAIT_MS: u64 = 60_000;
+/// Duration from which a failed backup of files delays the next scheduled one.
+const LONG_FAILURE_MS: u64 = 60_000;
+/// The length of that delay.
+const FAILURE_BACKOFF_MS: u64 = 1_800_000;
 
 /// A user's request to move volumes.
 #[derive(Debug, Clone, Default)]
@@ -547,11 +551,25 @@ pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<Tran
     }
     // The backup of a volume that is in a transfer stays due.
     for row in state.all_backups().filter(|row| state.transfer_of(&row.volume).is_none()) {
-        if let Some(due_at_ms) = row.due_at_ms(now_ms).or_else(|| second_attempt(state, row, now_ms)) {
+        let due_at_ms = row.due_at_ms(now_ms).filter(|_| !is_backing_off(state, row, now_ms));
+        if let Some(due_at_ms) = due_at_ms.or_else(|| second_attempt(state, row, now_ms)) {
             return Some(TransferChange::StartScheduled { id: new_id, volume: row.volume.clone(), due_at_ms });
         }
     }
     None
+}
+
+/// Whether a schedule that stops or pauses tasks waits after a slow failure. A store that hangs would otherwise keep them down.
+fn is_backing_off(state: &State, row: &VolumeBackups, now_ms: u64) -> bool {
+    if row.failure.is_none() || matches!(row.settings.method, BackupMethod::Dump { .. }) {
+        return false;
+    }
+    let backups = state.transfers().filter(|it| it.work.kind() == TransferKind::Backup && it.volumes[0] == row.volume);
+    backups.max_by_key(|it| it.started_at_ms).is_some_and(|last| {
+        last.phase == TransferPhase::Failed
+            && last.started_at_ms + LONG_FAILURE_MS <= last.phase_since_ms
+            && now_ms < last.phase_since_ms + FAILURE_BACKOFF_MS
+    })
 }
 
 /// Returns the time under which a scheduled backup is repeated, if it has failed and its node or its task has come back since.

@@ -87,6 +87,17 @@ fn stopped_tasks_start_again_before_old_backups_are_deleted_and_after_a_failure(
 }
 
 #[test]
+fn tasks_run_for_a_while_after_a_long_backup_has_failed() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.advance_clock(HOUR_MS);
+    report(&mut leader, Err("the store has not answered".to_owned()));
+    let is_due_after = |minutes: u64| plan_timed(&leader.state, leader.now_ms + minutes * 60_000, TRANSFER).is_some();
+    assert_eq!([0, 29, 31].map(is_due_after), [false, false, true]);
+}
+
+#[test]
 fn a_move_does_not_replace_a_copy_that_is_a_store() {
     let mut leader = with_schedule(BackupMethod::Stop);
     let mut other = mounting("other", 1);
