@@ -19,6 +19,8 @@ pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
         let name = |mount| volume::name_of(mount, spec, task, Some(node));
         // The successor of a move waits for its volumes, or was cancelled before they had arrived.
         let may_start = state.arriving_volumes(task).is_empty() && (task.cause != Cause::Transfer || task.is_wanted());
+        // A lost task may return only to report its end, after a user has given up its volume.
+        let may_start = may_start && (task.readopted_version == Version(0) || task.is_wanted());
         for mount in volume::binding_mounts(spec).filter(|_| may_start && follows_current_spec(state, task)) {
             let problem = empty_start(task, copies.get(name(mount).as_str()).map_or(&[], Vec::as_slice));
             found.extend(problem.map(|problem| Violation::Task { task: task.id, problem }));
