@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::{
     Cause, Desired, Mode, RestartCondition, Revision, ServiceId, ServiceSpec, Task, TaskId, TaskState, UpdateOrder,
-    UpdateState,
+    UpdateState, volume,
 };
 use goat_core::state::State;
 use goat_core::state::change::{ChangeSet, TaskChange};
@@ -79,7 +79,11 @@ pub(super) fn check_process_count(world: &World, service: ServiceId, task: TaskI
         let running = own.filter(|(_, local)| machine.runs(local, world.now_ms)).map(|(task, _)| *task);
         running.filter(move |other| *other == task || !world.checker.fencing.allows_both(task, *other, machine))
     });
-    let processes: Vec<TaskId> = processes.collect();
+    // A lost replica that was scaled away is no rival of one with other volumes. `check_start` counts those of one slot.
+    let state = world.committed_state();
+    let has_slot_volumes = state.service(service).is_some_and(|it| volume::has_slot_volumes(&it.spec));
+    let is_surplus = |it: &Task| has_slot_volumes && it.state == TaskState::Lost && it.desired == Desired::Removed;
+    let processes: Vec<TaskId> = processes.filter(|id| !state.task(*id).is_some_and(is_surplus)).collect();
     (processes.len() > allowed as usize)
         .then(|| format!("service {service} may have {allowed} processes, and {task} starts: {processes:?}"))
 }
