@@ -401,4 +401,13 @@ mod tests {
             assert_eq!(verdict(version), Ok(()), "{version}");
         }
     }
+
+    #[test]
+    fn a_full_temporary_directory_is_no_full_store() {
+        let is_full = |path: &str| {
+            process::is_full(&Error::permanent(format!("the store /s: write {path}: no space left on device")))
+        };
+        assert!(is_full("/s/data/1f/1f-tmp-14"));
+        assert!(!is_full("/tmp/restic-temp-pack-14"));
+    }
 }

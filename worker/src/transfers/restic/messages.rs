@@ -59,4 +59,10 @@ mod tests {
         text.extend(decoder.decode(&[]));
         assert_eq!(String::from_utf8_lossy(&text), "error: /db: denied\nplain\nFatal: <data>");
     }
+
+    #[test]
+    fn a_stack_trace_is_left_out() {
+        let output = b"main.db: denied\nmain.deleteFiles.func2\n\t/src/delete.go:47\nruntime.goexit\n\truntime/asm_amd64.s:1594\n";
+        assert_eq!(MessageDecoder::default().decode(output), b"main.db: denied\n");
+    }
 }
