@@ -17,6 +17,8 @@ const MAX_STRETCH: u32 = 15;
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// A part of restic's report of a request that it repeats.
 const RETRY: &str = "returned error, retrying";
+/// A part of the names of the files in the node's `TMPDIR` that restic uploads. Each is open until its upload has ended.
+pub(super) const TEMPORARY_PACK: &str = "restic-temp-pack-";
 
 /// The time at which a restic is given up.
 #[derive(Debug)]

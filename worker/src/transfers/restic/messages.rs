@@ -16,8 +16,13 @@ impl MessageDecoder {
         let mut text = Vec::new();
         for byte in bytes {
             if *byte == b'\n' {
-                text.extend(self.take_line());
-                text.push(b'\n');
+                let line = self.take_line();
+                let line = String::from_utf8_lossy(&line);
+                // A message in JSON may have several lines.
+                for part in line.split('\n').filter(|part| !is_stack_frame(part)) {
+                    text.extend(part.bytes());
+                    text.push(b'\n');
+                }
             } else if self.line.len() < MAX_LINE_BYTES {
                 self.line.push(*byte);
             }
@@ -29,6 +34,13 @@ impl MessageDecoder {
         let line = std::mem::take(&mut self.line);
         message_in(&line).map_or(line, String::into_bytes)
     }
+}
+
+/// Whether a line is a function or a position in a stack trace of Go. A trace would displace the error before it.
+fn is_stack_frame(line: &str) -> bool {
+    let is_function = ["github.com/", "golang.org/", "main.", "runtime."].iter().any(|start| line.starts_with(*start));
+    let is_position = line.starts_with('\t') && (line.contains(".go:") || line.contains(".s:"));
+    (is_function || is_position) && !line.contains(' ')
 }
 
 fn message_in(line: &[u8]) -> Option<String> {

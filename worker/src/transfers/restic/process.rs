@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
-use super::deadline::{Deadline, SAMPLE_INTERVAL, bytes_read_by};
+use super::deadline::{Deadline, SAMPLE_INTERVAL, TEMPORARY_PACK, bytes_read_by};
 use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
@@ -68,10 +68,10 @@ pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
 }
 
-/// Whether restic has failed for lack of space. The errors of a dump command do not count.
+/// Whether restic has failed for lack of space in the store. The errors of a dump command do not count.
 pub(in crate::transfers) fn is_full(error: &Error) -> bool {
     let text = error.text.to_lowercase();
-    text.starts_with("the store ") && FULL.iter().any(|part| text.contains(part))
+    text.starts_with("the store ") && !text.contains(TEMPORARY_PACK) && FULL.iter().any(|part| text.contains(part))
 }
 
 pub(super) fn repository_in(environment: &[String]) -> &str {
