@@ -1,7 +1,8 @@
 //! Tells a slow store from one that does not answer.
 //!
-//! restic's status stands still while it uploads, and most commands have none. The bytes that it reads show both directions: it uploads
-//! from temporary files. Those that it writes would include the status itself.
+//! restic's status stands still while it uploads, and most commands have none. The bytes that it reads show downloads, and most uploads,
+//! which come from temporary files. An upload to S3 shows only in the bytes that it writes. Those include silent repetitions, so they
+//! count only up to the size of the temporary files.
 
 use std::time::Duration;
 
@@ -27,15 +28,35 @@ pub(super) struct Deadline {
     progress_at: Instant,
     traffic_at: Instant,
     /// `None` before the first sample, so that the files which restic reads at its start do not count.
-    read_bytes: Option<u64>,
+    last: Option<Sample>,
+    /// The written bytes that may still count as traffic.
+    unsent_bytes: u64,
     /// Whether the traffic may be the same data again.
     has_retried: bool,
 }
 
-/// Returns the bytes that a process has read from files, pipes and sockets, if the kernel counts them.
-pub(super) fn bytes_read_by(process_id: u32) -> Option<u64> {
-    let counters = std::fs::read_to_string(format!("/proc/{process_id}/io")).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("rchar: "))?.parse().ok()
+/// The input and output of a restic, with files, pipes and sockets.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Sample {
+    bytes_read: u64,
+    bytes_written: u64,
+    /// The size of its open temporary files.
+    pending_bytes: u64,
+}
+
+impl Sample {
+    /// Returns `None` if the kernel does not count the bytes.
+    pub fn of(process_id: u32) -> Option<Self> {
+        let counters = std::fs::read_to_string(format!("/proc/{process_id}/io")).ok()?;
+        let counter = |name: &str| counters.lines().find_map(|line| line.strip_prefix(name))?.parse::<u64>().ok();
+        let files = std::fs::read_dir(format!("/proc/{process_id}/fd")).into_iter().flatten().flatten();
+        let pending_bytes = files
+            .map(|file| file.path())
+            .filter(|path| path.read_link().is_ok_and(|target| target.to_string_lossy().contains(TEMPORARY_PACK)))
+            .map(|path| path.metadata().map_or(0, |metadata| metadata.len()))
+            .sum();
+        Some(Self { bytes_read: counter("rchar: ")?, bytes_written: counter("wchar: ")?, pending_bytes })
+    }
 }
 
 /// Returns after `limit` without progress and without a successful probe. Traffic does not prove that a store is there, since restic
@@ -63,7 +84,7 @@ pub(super) async fn wait_for_silence<F: Future<Output = bool>>(
 
 impl Deadline {
     pub const fn new(limit: Duration, now: Instant) -> Self {
-        Self { limit, progress_at: now, traffic_at: now, read_bytes: None, has_retried: false }
+        Self { limit, progress_at: now, traffic_at: now, last: None, unsent_bytes: 0, has_retried: false }
     }
 
     pub fn at(&self) -> Instant {
@@ -74,9 +95,16 @@ impl Deadline {
         self.has_retried |= String::from_utf8_lossy(lines).contains(RETRY);
     }
 
-    pub fn add_sample(&mut self, read_bytes: u64, now: Instant) {
-        let before = self.read_bytes.replace(read_bytes).unwrap_or(read_bytes);
-        if read_bytes >= before + MIN_TRAFFIC_BYTES && !self.has_retried {
+    pub fn add_sample(&mut self, sample: Sample, now: Instant) {
+        let Some(before) = self.last.replace(sample) else {
+            self.unsent_bytes = sample.pending_bytes;
+            return;
+        };
+        let has_read = sample.bytes_read >= before.bytes_read + MIN_TRAFFIC_BYTES;
+        let sent_bytes = sample.bytes_written.saturating_sub(before.bytes_written).min(self.unsent_bytes);
+        let has_other_uploads = has_read || sample.pending_bytes != before.pending_bytes;
+        self.unsent_bytes = if has_other_uploads { sample.pending_bytes } else { self.unsent_bytes - sent_bytes };
+        if (has_read || sent_bytes >= MIN_TRAFFIC_BYTES) && !self.has_retried {
             self.traffic_at = now;
         }
     }
@@ -97,12 +125,16 @@ mod tests {
 
     /// `read_bytes` gets the seconds since the start.
     fn end_of(errors: &str, read_bytes: impl Fn(u64) -> u64) -> String {
+        end_of_samples(errors, |seconds| Sample { bytes_read: read_bytes(seconds), ..Sample::default() })
+    }
+
+    fn end_of_samples(errors: &str, sample: impl Fn(u64) -> Sample) -> String {
         let start = Instant::now();
         let mut deadline = Deadline::new(Duration::from_secs(120), start);
         deadline.add_errors(errors.as_bytes());
         let mut elapsed = SAMPLE_INTERVAL;
         while start + elapsed < deadline.at() {
-            deadline.add_sample(read_bytes(elapsed.as_secs()), start + elapsed);
+            deadline.add_sample(sample(elapsed.as_secs()), start + elapsed);
             elapsed += SAMPLE_INTERVAL;
         }
         format!("{}: {}", elapsed.as_secs(), deadline.problem())
@@ -151,5 +183,15 @@ mod tests {
             end_of("", |seconds| seconds * 100_000),
             "1800: is too slow: restic has reported no progress for 1800 s"
         );
+    }
+
+    #[test]
+    fn written_bytes_count_up_to_the_size_of_the_uploads() {
+        let end = |rate: u64, pending_bytes: u64| {
+            end_of_samples("", |seconds| Sample { bytes_read: 0, bytes_written: seconds * rate, pending_bytes })
+        };
+        assert_eq!(end(500_000, 80_000_000), "285: has not answered for 120 s");
+        assert_eq!(end(500_000, 1_000_000), "130: has not answered for 120 s");
+        assert_eq!(end(1_000, 80_000_000), "120: has not answered for 120 s");
     }
 }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
-use super::deadline::{Deadline, SAMPLE_INTERVAL, TEMPORARY_PACK, bytes_read_by};
+use super::deadline::{Deadline, SAMPLE_INTERVAL, Sample, TEMPORARY_PACK};
 use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
@@ -142,8 +142,8 @@ impl Process {
                 }
                 () = sleep_until(sample_at) => {
                     sample_at = Instant::now() + SAMPLE_INTERVAL;
-                    if let Some(bytes) = id.and_then(bytes_read_by) {
-                        deadline.add_sample(bytes, Instant::now());
+                    if let Some(sample) = id.and_then(Sample::of) {
+                        deadline.add_sample(sample, Instant::now());
                     }
                 }
                 () = sleep_until(deadline.at()) => {
