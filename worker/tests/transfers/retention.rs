@@ -9,6 +9,18 @@ use serde_json::json;
 use crate::node::Node;
 use crate::scenario::{ID, error_of};
 
+fn last_phase(node: &Node, keep_last: u32) -> TransferOrder {
+    let settings = Some(BackupSettings { method: "stop".into(), keep_last, ..BackupSettings::default() });
+    let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
+    TransferOrder {
+        id: ID.to_string(),
+        phase: "finishing".into(),
+        volumes: vec!["db".into()],
+        work: Some(Work::Backup(backup)),
+        ..TransferOrder::default()
+    }
+}
+
 /// Whether `--keep-last` deletes a first backup of 100 bytes after attempts of one transfer with these sizes.
 fn is_deleted(first_id: &str, later_bytes: &[u64], keep_last: u32) -> bool {
     let node = Node::new();
@@ -21,16 +33,7 @@ fn is_deleted(first_id: &str, later_bytes: &[u64], keep_last: u32) -> bool {
     }
     fs::write(store.join("list"), json!(list).to_string()).expect("written");
     fs::write(store.join("_data"), [0_u8; 100]).expect("written");
-    let settings = Some(BackupSettings { method: "stop".into(), keep_last, ..BackupSettings::default() });
-    let backup = BackupOrder { environment: node.store_environment(), settings, ..BackupOrder::default() };
-    let order = TransferOrder {
-        id: ID.to_string(),
-        phase: "finishing".into(),
-        volumes: vec!["db".into()],
-        work: Some(Work::Backup(backup)),
-        ..TransferOrder::default()
-    };
-    assert_eq!(error_of(&node, order), "");
+    assert_eq!(error_of(&node, last_phase(&node, keep_last)), "");
     fs::read_to_string(store.join("forgotten")).is_ok_and(|arguments| arguments.contains(first_id))
 }
 
@@ -48,4 +51,14 @@ fn no_backup_is_deleted_while_a_size_cannot_be_read() {
 #[test]
 fn a_backup_that_was_saved_twice_counts_once() {
     assert!(!is_deleted("first", &[100; 2], 2));
+}
+
+#[test]
+fn a_backup_that_the_index_lacks_fails() {
+    let node = Node::new();
+    let tags = ["bytes=1".to_owned(), format!("transfer={ID}")];
+    let list = json!([{ "id": "unindexed", "time": "2020-01-01T00:00:00Z", "tags": tags }]);
+    fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
+    let error = error_of(&node, last_phase(&node, 1));
+    assert!(error.contains("the store has lost a part of its index"), "{error}");
 }
