@@ -41,6 +41,26 @@ pub(super) async fn check_known(job: &Job<'_>, restic: &Restic<'_>, is_confirmed
     blocking(move || durable::remove(&record).map_err(of_record)).await
 }
 
+/// Fails if the store has lost the part of its index that the new backup needs.
+pub(super) async fn check_index(job: &Job<'_>, restic: &Restic<'_>, snapshot: &str) -> Result<(), Error> {
+    // Without a lock, an index that another program has just rewritten seems to be lost once.
+    let is_indexed = match restic.is_indexed(snapshot).await {
+        Ok(false) => restic.is_indexed(snapshot).await,
+        result => result,
+    };
+    match is_indexed {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(Error::permanent(
+            "the store has lost a part of its index, so the new backup cannot be restored; run `restic -r STORE rebuild-index`, \
+             and repeat the backup",
+        )),
+        Err(error) => {
+            job.warn(&format!("the index of the new backup could not be checked: {}", error.text));
+            Ok(())
+        }
+    }
+}
+
 /// Fails if the part of the store that is read has damaged data.
 pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
     job.note("reading the store back");

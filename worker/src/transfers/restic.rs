@@ -95,6 +95,11 @@ pub(crate) fn check_version(output: &str) -> Result<(), String> {
     }
 }
 
+/// Whether an error of `restic stats` names a directory or data that the index lacks.
+fn is_unindexed(text: &str) -> bool {
+    text.contains("not found in repository") || text.contains("> not found")
+}
+
 /// Adds the remedy to the error of a command that has read all backups.
 fn with_remedy(error: Error) -> Error {
     let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
@@ -343,6 +348,14 @@ impl<'a> Restic<'a> {
             async || self.start(&["--no-lock", "check", cache], Path::new("/"))?.follow_check(LIST_TIMEOUT).await;
         // Without a lock, a file that another program has just pruned seems to be lost once.
         if check().await?.is_none() { Ok(None) } else { check().await }
+    }
+
+    /// Whether the store's index lists all directories and data of a backup. The node's cache hides no lost file of the index.
+    pub async fn is_indexed(&self, snapshot: &str) -> Result<bool, Error> {
+        match self.run(&["--no-lock", "stats", "--mode", "raw-data", snapshot], LIST_TIMEOUT).await {
+            Err(error) if is_unindexed(&error.text) => Ok(false),
+            result => result.map(|_| true),
+        }
     }
 
     /// Returns the id of a file of the store whose contents are damaged, if one is among those that are read.

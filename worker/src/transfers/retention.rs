@@ -47,6 +47,7 @@ pub(super) async fn run(
     if let Some(size_bytes) = new.size_bytes {
         job.set_bytes(size_bytes, size_bytes);
     }
+    read_back::check_index(job, restic, &new.id).await?;
     read_back::check_known(job, restic, order.is_confirmed).await?;
     let mut expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
     if expired.is_empty() {
