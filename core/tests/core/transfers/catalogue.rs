@@ -172,10 +172,23 @@ fn dumps_with_another_command_are_a_series_of_their_own() {
 
 #[test]
 fn a_dump_by_hand_displaces_none_of_another_command() {
-    let dump = |time, sum| StoredBackup { is_dump: true, command_checksum: Some(sum), ..backup(time, 100) };
+    let dump =
+        |time, sum| StoredBackup { is_dump: true, is_extra: true, command_checksum: Some(sum), ..backup(time, 100) };
     let backups = [dump("2027-01-01T01", 1), dump("2027-01-01T02", 2), dump("2027-01-01T03", 1)];
     assert_eq!(kept(&backups, last(1)), ["2027-01-01T02", "2027-01-01T03"]);
     let wanted = Wanted { volume: "data", id: "", cluster: "own", life: Some(FIRST), is_dump: true };
     let remark = Catalogue(backups.to_vec()).remark_on(&backups[2], wanted);
     assert!(remark.is_some_and(|text| text.contains("another command")));
+}
+
+#[test]
+fn a_schedule_displaces_its_own_dumps_of_another_command_but_none_by_hand() {
+    let dump = |time, sum, is_extra| StoredBackup {
+        is_dump: true,
+        is_extra,
+        command_checksum: Some(sum),
+        ..backup(time, 100)
+    };
+    let backups = [dump("2027-01-01T01", 1, true), dump("2027-01-01T02", 2, false), dump("2027-01-01T03", 3, false)];
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T03"]);
 }

@@ -321,3 +321,12 @@ fn no_task_creates_a_volume_while_a_forced_restore_downloads_it() {
     leader.run_workers();
     assert_eq!(leader.picture(service), ["1 running w2"]);
 }
+
+#[test]
+fn a_backup_fails_if_its_volume_begins_another_life_meanwhile() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    report_life(&mut leader, SOURCE, LifeId::beginning_with(77, "data"));
+    assert_eq!(super::phase(&leader), TransferPhase::Failed);
+}
