@@ -33,7 +33,7 @@ pub struct StoredBackup {
     pub is_extra: bool,
     /// Whether it is a dump by hand, with another command than the stored one.
     pub has_other_command: bool,
-    /// Tells the commands of dumps by hand apart.
+    /// Tells the commands of dumps apart.
     pub command_checksum: Option<u32>,
 }
 
@@ -54,9 +54,9 @@ pub struct Wanted<'a> {
 }
 
 impl StoredBackup {
-    /// Whether both are dumps by hand that may be of different databases.
+    /// Whether this is a dump by hand that may be of another database. Those of a schedule expire after its command has changed.
     fn differs_in_command(&self, other: &Self) -> bool {
-        self.command_checksum.zip(other.command_checksum).is_some_and(|(own, other)| own != other)
+        self.is_extra && self.command_checksum.zip(other.command_checksum).is_some_and(|(own, other)| own != other)
     }
 
     fn is_in_series_of(&self, other: &Self) -> bool {

@@ -47,9 +47,9 @@ pub(super) async fn run(
         transfer: job.id,
         node: job.machine.identity.node_id(),
         started_at_ms: backup.started_at_ms,
-        is_extra: backup.is_extra,
+        is_extra: backup.is_extra || settings.schedule.is_none(),
         has_other_command: backup.has_other_command,
-        command_checksum: command_checksum(&settings, backup),
+        command_checksum: command_checksum(&settings),
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
         is_confirmed: backup.is_confirmed || life.is_none(),
     };
@@ -94,11 +94,9 @@ pub(super) async fn run(
     }
 }
 
-/// The dumps of a schedule have none, so that they still expire after its command has changed.
-fn command_checksum(settings: &BackupSettings, backup: &BackupOrder) -> Option<u32> {
+fn command_checksum(settings: &BackupSettings) -> Option<u32> {
     let BackupMethod::Dump { command, .. } = &settings.method else { return None };
-    // A backup by hand also carries the stored schedule.
-    (backup.is_extra || settings.schedule.is_none()).then(|| crc32fast::hash(command.join("\0").as_bytes()))
+    Some(crc32fast::hash(command.join("\0").as_bytes()))
 }
 
 async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
