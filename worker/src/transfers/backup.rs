@@ -283,7 +283,8 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
 /// Deletes the snapshot of an attempt that has failed. restic also keeps one that lacks files.
 async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) -> Result<(), Error> {
     let snapshot = job.progress().snapshot;
-    if snapshot.is_empty() {
+    // Tasks must not wait for a silent store twice. The managers record the failure, so its snapshot displaces no other.
+    if snapshot.is_empty() || (cause.is_permanent && cause.text.contains("has not answered for")) {
         return Ok(());
     }
     // Each further attempt would leave another one.
