@@ -2,10 +2,10 @@
 //! to a time before a failed load.
 //!
 //! The record next to the volume goes back with the disk, and the tags in the store do not. A tag is made only from a record that is
-//! on the disk, so nothing else puts the store ahead. A missing record or tag proves nothing, and stops no backup.
+//! on the disk, so nothing else puts the store ahead. A missing tag stops no backup, and a missing record only after one of another node.
 
-use goat_core::model::LifeId;
 use goat_core::model::backup::empty_start_text;
+use goat_core::model::{LifeId, NodeId};
 use tracing::warn;
 
 use crate::transfers::job::{Error, Job, blocking};
@@ -24,16 +24,28 @@ pub(super) async fn count_backup(job: &Job<'_>, name: &str, origin: &Origin<'_>)
 /// Gives a new life to a copy that is older than one of its backups, and refuses to save it without a user's word.
 pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlier: &[Snapshot]) -> Result<(), Error> {
     let volumes = job.machine.volumes();
-    let Some(copy) = volumes.find_volume(name).await?.and_then(|volume| volume.copy_record()) else { return Ok(()) };
+    let Some(volume) = volumes.find_volume(name).await? else { return Ok(()) };
+    let copy = volume.copy_record();
     // A rehearsal in another cluster may run on a clone of this disk.
     let own: Vec<&Snapshot> = earlier.iter().filter(|it| it.is_continued_by(origin)).collect();
     // A confirmation also holds if the node could record nothing.
     let last_confirmed = own.iter().rposition(|it| it.stored().is_confirmed).unwrap_or(0);
-    let Some(newer) = own[last_confirmed..].iter().rfind(|it| it.is_ahead_of(&copy.id, copy.backups)) else {
+    let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
+    let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
+    let id = copy.as_ref().map(|copy| copy.id.as_str());
+    let Some(newer) = ahead.or_else(|| backup_of_later_copy(&own, id, origin.node)) else {
         return Ok(());
     };
     warn!(volume = name, backup = newer.id, "a volume is older than its backup, as on an older image of the disk");
     begin_life(job, name, origin).await
+}
+
+/// Returns the newest backup if it is of another node's copy, and no transfer has filled this one since. A transfer would have
+/// given it an id that no backup has.
+fn backup_of_later_copy<'a>(own: &[&'a Snapshot], copy: Option<&str>, node: NodeId) -> Option<&'a Snapshot> {
+    let newest = own.last().copied().filter(|it| it.is_of_other_node(node))?;
+    let is_left = copy.is_none_or(|id| !newest.is_ahead_of(id, 0) && own.iter().any(|it| it.is_ahead_of(id, 0)));
+    is_left.then_some(newest)
 }
 
 /// Refuses to save the data of a load that has not succeeded without a user's word, whatever the managers know of it.
@@ -65,5 +77,25 @@ async fn begin_life(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<()
             Ok(())
         }
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_copy_that_was_filled_since_continues_the_backups_of_another_node() {
+        let [here, there] = [1, 2].map(NodeId::from_bits);
+        let backup = |node: NodeId, copy: &str| -> Snapshot {
+            let mut tags = copy_tags(copy, 1, &[]);
+            tags.push(format!("node={node}"));
+            serde_json::from_value(serde_json::json!({ "id": copy, "time": "", "tags": tags })).expect("it is valid")
+        };
+        let (old, new) = (backup(here, "left"), backup(there, "moved"));
+        for (copy, is_left) in [(None, true), (Some("left"), true), (Some("moved"), false), (Some("filled"), false)] {
+            assert_eq!(backup_of_later_copy(&[&old, &new], copy, here).is_some(), is_left, "{copy:?}");
+        }
+        assert!(backup_of_later_copy(&[&old], None, here).is_none());
     }
 }
