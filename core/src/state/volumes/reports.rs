@@ -114,6 +114,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
     let node = apply.node(id)?.clone();
     let mut quota = Quota::of(apply.state, id);
     let mut affects_placement = false;
+    let mut replaced = Vec::new();
     for found in found {
         let is_path = split_path_record(&found.name).is_some();
         let confirmed = |row: Volume| Volume {
@@ -133,6 +134,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 let life = life_after(apply.state, &row, found);
                 if life.is_some_and(|life| life != row.life()) && !row.is_spare {
                     part_from_spares(apply, &row);
+                    replaced.push(row.clone());
                 }
                 Volume { life, ..confirmed(row) }
             }
@@ -163,6 +165,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
         };
         affects_placement |= put_with_use(apply, Volume { is_marked: row.is_marked || found.is_marked, ..row }, found);
     }
+    replaced.iter().for_each(|copy| super::transfers::fail_backup_of(apply, copy));
     if affects_placement {
         // The planner tries pending tasks again after a change of a node.
         crate::state::nodes::put_node(apply, node);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{CompletedBackup, VolumeBackups};
+use crate::model::backup::{CompletedBackup, VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
 use crate::model::transfer::{
     BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
@@ -274,6 +274,18 @@ fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
         backups::record_failure(apply, &row.volumes[0], settings, &error);
     }
     enter(apply, Transfer { error: Some(error), ..row }, TransferPhase::Failed);
+}
+
+/// Ends the backup of a copy that has begun another life. The life is checked only while a backup is prepared.
+pub(super) fn fail_backup_of(apply: &mut Apply<'_>, copy: &Volume) {
+    if let Some(row) = apply.state.transfer_of(&copy.name).cloned()
+        && apply.state.format() >= LIVES_FORMAT
+        && row.node == copy.node
+        && row.work.kind() == TransferKind::Backup
+        && matches!(row.phase, TransferPhase::Stopping | TransferPhase::Copying)
+    {
+        fail(apply, row, empty_start_text(&copy.name));
+    }
 }
 
 fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
