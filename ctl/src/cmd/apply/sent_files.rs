@@ -143,19 +143,29 @@ fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
 /// Warns about the files of a restore or an import that those of the running revision have replaced.
 pub async fn report_displaced(client: &Client, volume: &str) {
     let services = client.list_services(None).await.map(|reply| reply.services).unwrap_or_default();
+    let mut unread = None;
+    let mut is_reported = false;
     for spec in services.iter().filter_map(|service| spec_of(service.spec.as_ref()).ok()) {
         let has_seed = |target: &str| archive_at(&spec, target).is_some();
         for mount in spec.mounts.iter().filter(|mount| mount.source == volume && has_seed(&mount.target)) {
             let request = GetTaskRequest { reference: format!("{}.1", spec.name), ..GetTaskRequest::default() };
-            let Ok(Some(task)) = client.unary(request, Control::get_task).await.map(|reply| reply.task) else {
+            let task = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task);
+            let Some((task, list)) = task.zip(List::fetch(client, &spec.name, &mount.target).await) else {
+                unread = Some(mount.target.clone());
                 continue;
             };
-            let list = List::fetch(client, &spec.name, &mount.target).await.unwrap_or_default();
+            is_reported = true;
             // The others were set aside before the backup.
             for (path, place) in list.kept.iter().filter(|(_, place)| place.iter().any(|part| *part == *task.id)) {
                 warn_about_kept(&spec.name, &mount.target, path, place);
             }
         }
+    }
+    if let Some(target) = unread.filter(|_| !is_reported) {
+        print_stderr(&format!(
+            "warning: a task that starts with {volume} writes the project's files into it; look in {target}/.goat-kept \
+             for the files that this sets aside"
+        ));
     }
 }
 
