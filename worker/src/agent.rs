@@ -127,7 +127,7 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
             current_session,
             networks,
             images,
-            transfers,
+            transfers: transfers.clone(),
         },
         labels: runtimes::with_platform(&config, &identity, findings).await,
         managers: config.managers,
@@ -144,17 +144,19 @@ pub async fn run(config: Config, supervisor: PathBuf, stop: CancellationToken) -
     start_session(deps);
     let removed = Error::Removed { node: node_id, dir: config.data_dir };
     let outcome = wait_for_end(&stop, (&node_removed, removed), &tasks).await;
-    shut_down(outcome, &tasks, &fence, &identity).await
+    shut_down(outcome, &tasks, &transfers, &fence, &identity).await
 }
 
 async fn shut_down(
     outcome: Result<(), Error>,
     tasks: &TaskSet,
+    transfers: &Transfers,
     fence: &FenceList,
     identity: &Identity,
 ) -> Result<(), Error> {
     info!("goat-worker is stopping; its tasks keep running");
     tasks.stop(STOP_TIMEOUT).await;
+    transfers.end_pauses().await;
     if let Err(Error::Removed { node, .. }) = outcome {
         fence.end_exemptions();
         api_socket::remove(node);

@@ -68,6 +68,8 @@ const RETRY: Backoff = Backoff::new(20, 2_000);
 const HOLD_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_millis(goat_core::volumes::transfers::NODE_WAIT_MS);
 const CLEAN_UP_RETRY: Duration = Duration::from_secs(5);
+/// Time for which a stopping agent waits for the end of its pauses.
+const THAW_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which an upload waits for the order of its import.
 const ORDER_WAIT: Duration = Duration::from_secs(30);
 /// Interrupted processes of restic that may wait for their end.
@@ -177,6 +179,15 @@ impl Transfers {
             restic::end_abandoned(machine, to_end),
             commands::kill_abandoned(to_kill)
         );
+    }
+
+    /// Thaws the tasks that backups have paused. [`Self::run`] must have been dropped: that ends restic, so that no backup of a
+    /// thawed task is saved or reported.
+    pub async fn end_pauses(&self) {
+        let Some(machine) = self.machine.get() else { return };
+        if !matches!(tokio::time::timeout(THAW_TIMEOUT, pauses::end(machine, |_| true)).await, Ok(Ok(()))) {
+            warn!("a task may stay paused until the next agent starts");
+        }
     }
 
     async fn run_jobs(&self, machine: &Machine, has_ended_job: &Notify) {
