@@ -8,7 +8,7 @@ mod backups;
 mod build_order;
 mod builds;
 mod check;
-mod data;
+pub(super) mod data;
 mod default_network;
 mod findings;
 mod image_volumes;

@@ -210,7 +210,7 @@ fn node_names(nodes: &[&Node]) -> String {
     list(nodes.iter().map(|node| &node.name))
 }
 
-fn allows(spec: &ServiceSpec, node: &Node) -> bool {
+pub fn allows(spec: &ServiceSpec, node: &Node) -> bool {
     let value = |name: &str| attribute(&node.id, &node.name, |key| node.labels.get(key), name);
     spec.placement.constraints.iter().all(|constraint| constraint.holds_for(value(&constraint.label).as_deref()))
 }

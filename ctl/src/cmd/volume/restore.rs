@@ -1,16 +1,19 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
 use goat_core::model::backup::place_of;
-use goat_core::model::{LifeId, Mode};
+use goat_core::model::{LifeId, Mode, ServiceSpec};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
-use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, RestoreVolumeRequest, Transfer, Volume, VolumeBackups};
+use goat_proto::v1::{
+    Backup, BackupStore, ForgetVolumeRequest, Node, RestoreVolumeRequest, Transfer, Volume, VolumeBackups,
+};
 
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
 use super::{set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
+use crate::cmd::apply::data::allows;
 use crate::cmd::restore::current_services;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -66,7 +69,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         check_dump(&backups, lost, &snapshot)?;
         check_last_is_listed(&backups, &row, &store, &snapshot)?;
         check_empty_start(lost, &volumes, force)?;
-        check_wants_task(context, lost).await?;
+        check_wants_task(context, lost, service.as_deref().unwrap_or_default()).await?;
         start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
     }
     let request = RestoreVolumeRequest {
@@ -248,12 +251,31 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
 }
 
 /// Refuses to give up a lost volume whose services would start no task.
-async fn check_wants_task(context: &CommandContext, lost: &Volume) -> Result<(), Failure> {
+async fn check_wants_task(context: &CommandContext, lost: &Volume, chosen: &str) -> Result<(), Failure> {
     let services = current_services(context).await?;
     let mounting = || services.iter().map(|it| &it.spec).filter(|spec| lost.services.contains(&spec.name));
     let is_step = |name: &String| mounting().any(|owner| owner.placement.after.contains(name));
     let servers: Vec<_> = mounting().filter(|spec| spec.job.is_none() && !is_step(&spec.name)).collect();
+    let nodes = context.client.list_nodes(None).await?.nodes;
+    check_can_load(lost, servers, chosen, &nodes)
+}
+
+/// `chosen` is the value of `--service`, or empty.
+fn check_can_load(lost: &Volume, mut servers: Vec<&ServiceSpec>, chosen: &str, nodes: &[Node]) -> Result<(), Failure> {
+    if !chosen.is_empty() && !lost.services.iter().any(|name| name == chosen) {
+        return Err(Failure::failed(format!("no service {chosen:?} mounts {}", lost.name))
+            .with_hint(format!("--service takes one of these: {}", lost.services.join(", "))));
+    }
+    servers.retain(|spec| chosen.is_empty() || spec.name == chosen);
+    let is_excluded = |spec: &ServiceSpec| {
+        !spec.placement.constraints.is_empty() && !nodes.iter().any(|node| node.state == "ready" && allows(spec, node))
+    };
     match servers.first() {
+        Some(first) if servers.iter().copied().all(is_excluded) => Err(Failure::failed(format!(
+            "the constraints of {} allow no ready node, so no task would load the dump",
+            first.name
+        ))
+        .with_hint("change them, or add a node that they allow; then repeat this command")),
         Some(first) if servers.iter().all(|spec| spec.mode == Mode::Replicated { replicas: 0 }) => {
             Err(Failure::failed(format!("{} has 0 replicas, so no task would load the dump", first.name))
                 .with_hint(format!("run `goatctl service scale {} 1 --detach`, and repeat this command", first.name)))
@@ -405,6 +427,17 @@ mod tests {
             ["a", "b"].map(|name| Volume { name: name.into(), services: vec!["db".into()], ..Volume::default() });
         let refusal = check_empty_start(&volumes[0], &volumes, true).unwrap_err().to_string();
         assert!(refusal.contains("rm b --forget`, repeat this command, and then restore b"), "{refusal}");
+    }
+
+    #[test]
+    fn a_wrong_service_or_constraint_is_refused_before_the_empty_start() {
+        let lost = Volume { services: vec!["db".into()], ..Volume::default() };
+        let nodes = [Node { state: "ready".into(), ..Node::default() }];
+        for (chosen, needs_label, is_accepted) in [("db", false, true), ("bd", false, false), ("", true, false)] {
+            let mut spec = ServiceSpec { name: "db".into(), ..ServiceSpec::default() };
+            spec.placement.constraints = vec![goat_core::model::Constraint::equality("disk", needs_label, "ssd")];
+            assert_eq!(check_can_load(&lost, vec![&spec], chosen, &nodes).is_ok(), is_accepted, "{chosen}");
+        }
     }
 
     #[test]
