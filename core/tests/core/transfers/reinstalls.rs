@@ -3,7 +3,7 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{TransferPhase, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{Mode, NodeId, ServiceSpec};
+use goat_core::model::{Constraint, Mode, NodeId, ServiceSpec};
 use goat_core::problems::copies::copy_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::restore_target;
@@ -107,6 +107,18 @@ fn a_restore_into_the_empty_copy_of_a_reader_takes_the_place_of_the_lost_one() {
     leader.done(restore(TARGET, true));
     finish(&mut leader);
     assert_eq!(leader.nodes_of(DB), [TARGET].into());
+}
+
+#[test]
+fn a_restore_into_a_copy_that_a_global_writer_has_left_sets_the_tied_one_aside() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let tool = leader.start(2, ServiceSpec { name: "tool".into(), mode: Mode::Global, ..mounting("data", 1) });
+    leader.update(tool, |spec| spec.placement.constraints = vec![Constraint::equality("absent", true, "label")]);
+    leader.update(DB, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    leader.run_workers_for(60_000, 5_000);
+    leader.done(restore(TARGET, true));
+    finish(&mut leader);
+    assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|row| row.is_spare && row.is_diverged));
 }
 
 #[test]
