@@ -12,6 +12,7 @@ use crate::model::transfer::{
     TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
+use crate::model::volume::binding_mounts;
 use crate::model::{Cause, Desired, LifeId, NodeId, NodeState, Task, TransferId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
@@ -241,11 +242,13 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     // The data keeps its age on the new node.
     let created_at_ms = used.iter().map(|row| row.created_at_ms).min().unwrap_or(apply.now_ms);
     let life = used.iter().find_map(|row| row.life);
-    // A restore in place replaces only that node's files, so the copies of other nodes stay in use, unless they are lost.
+    // A restore in place replaces only that node's files, so the copies of other nodes stay in use, unless they are lost or idle.
     let in_place = used.iter().find(|row| row.node == node).cloned();
     let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
     for row in used {
-        if in_place.as_ref().is_none_or(|filled| replaces_lost_copy(apply.state, filled, &row)) {
+        if in_place.as_ref().is_none_or(|filled| {
+            replaces_lost_copy(apply.state, filled, &row) || replaces_idle_copy(apply.state, filled, &row)
+        }) {
             let left = Volume { is_spare: true, left_at_ms: apply.now_ms, claimed_by: None, is_diverged, ..row };
             volumes::put(apply.state, apply.rows, left);
         }
@@ -266,6 +269,20 @@ fn replaces_lost_copy(state: &State, filled: &Volume, other: &Volume) -> bool {
     let is_lost = other.node != filled.node && state.node(other.node).is_none_or(|node| node.state != NodeState::Ready);
     let is_awaited = filled.is_untied && !other.is_untied;
     state.format() >= LIVES_FORMAT && is_lost && (is_awaited || other.node_name == filled.node_name)
+}
+
+/// Whether an untied copy that was filled in place stands for a tied one. Otherwise the next tied task could start with either.
+fn replaces_idle_copy(state: &State, filled: &Volume, other: &Volume) -> bool {
+    if state.format() < LIVES_FORMAT || !filled.is_untied || other.is_untied {
+        return false;
+    }
+    let name = &other.name;
+    // The copies of a global service are filled one after the other.
+    let mut services = state.services_mounting(name).peekable();
+    let is_per_node = services.peek().is_some() && services.all(|it| binding_mounts(&it.spec).next().is_none());
+    let is_used =
+        state.tasks_of_node(other.node).any(|task| task.holds_resources() && volumes::is_bound_to(state, task, name));
+    !is_per_node && !is_used
 }
 
 fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
