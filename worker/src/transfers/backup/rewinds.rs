@@ -33,7 +33,9 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
     let id = copy.as_ref().map(|copy| copy.id.as_str());
-    let Some(newer) = ahead.or_else(|| backup_of_later_copy(&own, id, origin.node)) else {
+    // A volume with a device never has a record, not even after a load.
+    let later = backup_of_later_copy(&own, id, origin.node).filter(|_| volume.dir.is_some());
+    let Some(newer) = ahead.or(later) else {
         return Ok(());
     };
     warn!(volume = name, backup = newer.id, "a volume is older than its backup, as on an older image of the disk");
