@@ -83,7 +83,7 @@ pub(super) async fn run(
             check_store(job, &restic, true).await?;
             let deleted = retention::run(job, &restic, backup, name, settings.retention).await;
             deleted.map_err(|error| Error {
-                text: format!("it was saved, but old ones were not deleted: {}", error.text),
+                text: format!("it was sent, but old ones were not deleted: {}", error.text),
                 ..error
             })
         }
