@@ -319,13 +319,20 @@ def test_a_backup_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster
     assert restic(directory / "store", "dump", "latest", "dump") == "rows"
 
 
-def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(cluster: Cluster, directory: Path) -> None:
-    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--constraint", "node.name==w1")
+@pytest.mark.parametrize(
+    ("rule", "refusal"),
+    [("node.name==w1", "allow no ready node"), pytest.param("node.name!=w3", "on another node than w1", marks=pytest.mark.full)],
+)
+def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(
+    cluster: Cluster, directory: Path, rule: str, refusal: str
+) -> None:
+    cluster.goatctl("node", "pause", "w2")
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--constraint", rule)
     wait_until("db has started", lambda: rows_of(cluster))
     back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
     (cluster.files("data") / "db").write_text("later rows")
     cluster.testcluster("kill", "w1", "--with-tasks")
     wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
-    expect(cluster.refusal("volume", "restore", "data", "--force"), "on another node than w1")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), refusal)
     cluster.repair()
     wait_until("db has its data", lambda: cluster.attempt("exec", "db.1", "cat", "/data/db").stdout == "later rows")
