@@ -336,3 +336,24 @@ def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(
     expect(cluster.refusal("volume", "restore", "data", "--force"), refusal)
     cluster.repair()
     wait_until("db has its data", lambda: cluster.attempt("exec", "db.1", "cat", "/data/db").stdout == "later rows")
+
+
+@pytest.mark.full
+def test_a_copy_that_a_move_has_left_displaces_no_backup_that_the_managers_forgot(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "old rows")
+    cluster.goatctl("volume", "move", "data", "--monitor", "0")
+    lost = cluster.node_of("data")
+    (cluster.files("data") / "db").write_text("new rows")
+    settings = [*DUMP, "--keep-last", 1, *store_flags(directory)]
+    back_up(cluster, *settings)
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    cluster.goatctl("volume", "backup", "data", *settings, "--schedule", "0 3 29 2 *")
+    cluster.testcluster("kill", lost, "--with-tasks")
+    command = f"volume rm data --node {lost} --forget"
+    wait_until("status names the copy", lambda: command in cluster.goatctl("status"))
+    cluster.goatctl(*command.split())
+    wait_until("db runs with that copy", lambda: cluster.attempt("exec", "db.1", "cat", "/data/db").stdout == "old rows")
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    back_up(cluster, "--confirm")
+    dumps = [restic(directory / "store", "dump", row["id"], "dump") for row in cluster.read("volume", "backups", "data")]
+    assert dumps == ["new rows", "old rows"]

@@ -543,3 +543,25 @@ def test_an_empty_inner_directory_keeps_the_owner_that_a_step_gives_it_and_its_p
     project.define(web=service("./data:/data", "./data/inner:/inner", pre_start=steps))
     project.apply()
     assert project.inside("web", "stat -c %u /inner") == "472"
+
+
+@pytest.mark.full
+@pytest.mark.requires("restic")
+def test_a_restore_without_a_task_says_where_the_next_one_sets_files_aside(project: Project, directory: Path) -> None:
+    cluster, volume = project.cluster, "app__copy.rows"
+    project.define(db=service("./rows:/data"))
+    project.write("rows/db", "1")
+    project.apply()
+    project.inside("db", "echo own >/data/db")
+    cluster.goatctl("secret", "create", "no-task", "-", stdin="password")
+    cluster.goatctl("volume", "backup", volume, "--pause", "--store", directory / "store", "--password-secret", "no-task", "--monitor", "0")
+    project.inside("db", "rm /data/db")
+    project.write("rows/db", "2")
+    project.apply()
+    cluster.goatctl("service", "scale", "app-db", "0")
+    restored = cluster.attempt("volume", "restore", volume, "--force", "--monitor", "0")
+    assert restored.returncode == 0, restored.stderr
+    cluster.goatctl("volume", "backup", volume, "--forget")
+    expect(restored.stderr, "look in /data/.goat-kept")
+    cluster.goatctl("service", "scale", "app-db", "1", "--monitor", "0")
+    assert project.inside("db", "cat /data/db /data/.goat-kept/*/db") == "2own"

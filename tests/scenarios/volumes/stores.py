@@ -1,5 +1,6 @@
 """A slow or damaged store, a wrong clock and files that change unseen: a restore has the newest data, or says that it has not."""
 
+import json
 import mmap
 import os
 import shutil
@@ -360,3 +361,23 @@ def test_a_backup_that_does_not_fit_leaves_no_data_in_the_store(cluster: Cluster
     hook.write_text(f'if [ "$1" = backup ]; then seq 99 >{unused}; echo "Fatal: no space left on device" >&2; exit 1; fi')
     expect(cluster.refusal("volume", "backup", "data"), "no space for the backup; add space")
     assert set(directory.glob("store/data/*/*")) == packs
+
+
+@pytest.mark.full
+def test_an_agent_that_stops_during_a_backup_leaves_no_task_paused(cluster: Cluster, directory: Path, hook: Path) -> None:
+    home = cluster.node_of("data")
+
+    def states() -> set[str]:
+        return {container["State"] for container in json.loads(cluster.docker(home, "/containers/json"))}
+
+    hook.write_text(f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {held_in(directory)}; fi')
+    save(cluster, directory, "rows", "--detach")
+    wait_until("restic has begun", (directory / "held").exists)
+    assert "paused" in states()
+    cluster.testcluster("stop", home)
+    try:
+        wait_until("the task continues without its agent", lambda: states() == {"running"})
+    finally:
+        (directory / "held").unlink()
+        cluster.repair()
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
