@@ -150,6 +150,8 @@ pub async fn report_displaced(client: &Client, volume: &str) {
         for mount in spec.mounts.iter().filter(|mount| mount.source == volume && has_seed(&mount.target)) {
             let request = GetTaskRequest { reference: format!("{}.1", spec.name), ..GetTaskRequest::default() };
             let task = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task);
+            // A task that has ended before the restore may still be found, but has merged nothing.
+            let task = task.filter(|_| spec.mode != Mode::Replicated { replicas: 0 });
             let Some((task, list)) = task.zip(List::fetch(client, &spec.name, &mount.target).await) else {
                 unread = Some(mount.target.clone());
                 continue;
