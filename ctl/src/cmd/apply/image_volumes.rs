@@ -66,14 +66,15 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
 fn refuse(name: &str, mount: &Mount, after: &ServiceSpec, findings: &mut Findings) {
     let path = &mount.target;
     let source = source_of(mount, after);
+    let first = "to keep the data, stop its clients and let the server save its memory, as with `redis-cli save`; then";
     let remedy = if local_mounts(after).any(|local| local == mount) {
         format!(
-            "to keep the data, run `goatctl cp {name}.1:{path} ./{source}` while nothing writes it, and `goatctl volume import \
-             {source} ./{source} --owner UID:GID --to NODE` with the user and the node of that task; if {source} exists already, \
-             use a new name there and in the file"
+            "{first} run `goatctl cp {name}.1:{path} ./{source}` where ./{source} does not exist yet, and `goatctl volume import \
+             {source} ./{source} --owner UID:GID --to NODE` with the user and the node of that task; if the volume {source} exists \
+             already, use a new name there and in the file"
         )
     } else {
-        format!("to keep the data, get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
+        format!("{first} get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
     };
     let text = format!(
         "{path} of {name} changes to {}, and its files are deleted with the volume of its image",
