@@ -121,6 +121,8 @@ impl Deadline {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
     /// `read_bytes` gets the seconds since the start.
@@ -148,23 +150,24 @@ mod tests {
 
     /// Returns the second at which a store is given up, if that is within an hour. It answers only before `dies_at_s`.
     async fn silence_at(probe_s: u64, dies_at_s: u64, progress_until_s: u64) -> Option<u64> {
-        let start = Instant::now();
+        let clock = tokio::sync::watch::Sender::new(0_u64);
         let progress = Notify::new();
-        let probe = || async move {
-            sleep(Duration::from_secs(probe_s)).await;
-            start.elapsed().as_secs() < dies_at_s
+        let probe = || async {
+            let end_s = *clock.borrow() + probe_s;
+            clock.subscribe().wait_for(|second| *second >= end_s).await.is_ok() && end_s < dies_at_s
         };
-        let backup = async {
-            for _ in 0..progress_until_s {
-                sleep(Duration::from_secs(1)).await;
+        let mut silence = std::pin::pin!(wait_for_silence(Duration::from_secs(120), &progress, probe));
+        for second in 0..3_600 {
+            clock.send_replace(second);
+            if second <= progress_until_s {
                 progress.notify_one();
             }
-            sleep(Duration::from_secs(3_600)).await;
-        };
-        tokio::select! {
-            () = wait_for_silence(Duration::from_secs(120), &progress, probe) => Some(start.elapsed().as_secs()),
-            () = backup => None,
+            if silence.as_mut().now_or_never().is_some() {
+                return Some(second);
+            }
+            tokio::time::advance(Duration::from_secs(1)).await;
         }
+        None
     }
 
     #[tokio::test(start_paused = true)]
