@@ -113,7 +113,7 @@ async fn restore_warns_of_image_volumes_before_it_asks() {
     let manager = manager.with_image_volume();
     for (replicas, args, warns) in [(1, vec![], false), (3, vec![], true), (2, vec!["other".to_owned()], true)] {
         let spec = ServiceSpec { name: "a".into(), image: "echo:1".into(), replicas, args, ..Default::default() };
-        manager.state().services[0].spec = Some(spec);
+        manager.state().services[0].spec = Some(ServiceSpec { stop_grace_ms: Some(0), ..spec });
         let ended = manager.goatctl(&format!("operator snapshot restore {}", path.display())).await;
         ended.assert_failure(2, "no terminal to ask");
         assert_eq!(ended.stderr.contains("each task of a that ends loses its data in \"/data\""), warns, "{ended:?}");
