@@ -3,6 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `goat-copy.json` | the id of this copy and the number of its backups, which show that the disk has gone back |
+//! | `goat-first-use.json` | like `goat-use.json`, for the first task since a transfer has filled the volume |
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
@@ -26,6 +27,7 @@ use crate::runtime::{Error, LocalVolume};
 use crate::task::StartRequest;
 
 const COPY_FILE: &str = "goat-copy.json";
+const FIRST_USE_FILE: &str = "goat-first-use.json";
 const INCOMPLETE_FILE: &str = "goat-incomplete";
 const LIFE_FILE: &str = "goat-life.json";
 const USE_FILE: &str = "goat-use.json";
@@ -78,6 +80,21 @@ impl LocalVolume {
         durable::read(&self.copy_path()?).ok().flatten()
     }
 
+    /// Returns the fencing token of the first task of a cluster since the volume was created or filled.
+    pub(crate) fn first_use(&self, cluster: &str) -> Option<u64> {
+        self.token_in(FIRST_USE_FILE, cluster)
+    }
+
+    /// Returns the fencing token of the last task of a cluster.
+    pub(crate) fn last_use(&self, cluster: &str) -> Option<u64> {
+        self.token_in(USE_FILE, cluster)
+    }
+
+    fn token_in(&self, file: &str, cluster: &str) -> Option<u64> {
+        let record: UseRecord = durable::read(&self.dir.as_ref()?.with_file_name(file)).ok().flatten()?;
+        (record.cluster.to_string() == cluster).then_some(record.fencing_token)
+    }
+
     /// Raises the number of backups. Returns the record only if it is on the disk.
     pub(crate) fn count_backup(&self) -> Option<CopyRecord> {
         let mut record = self.copy_record().unwrap_or_else(CopyRecord::new);
@@ -97,7 +114,9 @@ impl LocalVolume {
             record.former_ids = std::iter::once(before.id).chain(before.former_ids).take(MAX_FORMER_IDS).collect();
         }
         let renewed = durable::write(&path, &record).or_else(|_| durable::remove(&path));
-        renewed.map_err(|error| Error::agent(error.to_string()))
+        renewed
+            .and(durable::remove(&path.with_file_name(FIRST_USE_FILE)))
+            .map_err(|error| Error::agent(error.to_string()))
     }
 }
 
@@ -223,7 +242,11 @@ async fn write_use(runtime: &DockerRuntime, dir: &Path, record: UseRecord) -> Re
     write(runtime, dir.with_file_name(USE_FILE), record).await?;
     // An image of the disk from before the first backup needs the id of the copy, too.
     let path = dir.with_file_name(COPY_FILE);
-    if path.exists() { Ok(()) } else { write(runtime, path, CopyRecord::new()).await }
+    if !path.exists() {
+        write(runtime, path, CopyRecord::new()).await?;
+    }
+    let path = dir.with_file_name(FIRST_USE_FILE);
+    if path.exists() { Ok(()) } else { write(runtime, path, record).await }
 }
 
 /// Records a task that is about to start. It starts without the record if the disk is full, or the agent cannot write Docker's files.

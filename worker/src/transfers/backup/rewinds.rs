@@ -2,19 +2,20 @@
 //! to a time before a failed load.
 //!
 //! The record next to the volume goes back with the disk, and the tags in the store do not. A tag is made only from a record that is
-//! on the disk, so nothing else puts the store ahead. A missing tag stops no backup, and a missing record only after one of another node.
+//! on the disk, so nothing else puts the store ahead. A missing record or tag stops no backup.
 
 use goat_core::model::backup::empty_start_text;
 use goat_core::model::{LifeId, NodeId};
 use tracing::warn;
 
 use crate::transfers::job::{Error, Job, blocking};
-use crate::transfers::restic::snapshot::{Origin, Snapshot, copy_tags};
+use crate::transfers::restic::snapshot::{Origin, Snapshot, copy_tags, use_tag};
 
 /// Counts an attempt at a backup, and returns all its tags.
 pub(super) async fn count_backup(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<String, Error> {
     let volume = job.machine.volumes().find_volume(name).await?;
     let mut tags = vec![origin.tags()];
+    tags.extend(volume.as_ref().and_then(|volume| volume.last_use(&origin.cluster)).map(use_tag));
     if let Some(copy) = blocking(move || Ok(volume.and_then(|volume| volume.count_backup()))).await? {
         tags.extend(copy_tags(&copy.id, copy.backups, &copy.former_ids));
     }
@@ -32,9 +33,8 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     let last_confirmed = own.iter().rposition(|it| it.stored().is_confirmed).unwrap_or(0);
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
-    let id = copy.as_ref().map(|copy| copy.id.as_str());
-    // A volume with a device never has a record, not even after a load.
-    let later = backup_of_later_copy(&own, id, origin.node).filter(|_| volume.dir.is_some());
+    let id = copy.as_ref().map_or("", |copy| copy.id.as_str());
+    let later = backup_of_later_copy(&own, volume.first_use(&origin.cluster), id, origin.node);
     let Some(newer) = ahead.or(later) else {
         return Ok(());
     };
@@ -42,12 +42,17 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     begin_life(job, name, origin).await
 }
 
-/// Returns the newest backup if it is of another node's copy, and no transfer has filled this one since. A transfer would have
-/// given it an id that no backup has.
-fn backup_of_later_copy<'a>(own: &[&'a Snapshot], copy: Option<&str>, node: NodeId) -> Option<&'a Snapshot> {
-    let newest = own.last().copied().filter(|it| it.is_of_other_node(node))?;
-    let is_left = copy.is_none_or(|id| !newest.is_ahead_of(id, 0) && own.iter().any(|it| it.is_ahead_of(id, 0)));
-    is_left.then_some(newest)
+/// Returns the newest backup if it is of another node's copy, and no transfer has filled this one since. The first task after such
+/// a transfer would be later than all that the other copy has had. A reinstalled worker is another node with the same copy.
+fn backup_of_later_copy<'a>(
+    own: &[&'a Snapshot],
+    first_use: Option<u64>,
+    copy: &str,
+    node: NodeId,
+) -> Option<&'a Snapshot> {
+    let newest = *own.last()?;
+    let is_of_other_copy = newest.is_of_other_node(node) && !newest.is_ahead_of(copy, 0);
+    (is_of_other_copy && newest.was_used_after(first_use?)).then_some(newest)
 }
 
 /// Refuses to save the data of a load that has not succeeded without a user's word, whatever the managers know of it.
@@ -91,13 +96,15 @@ mod tests {
         let [here, there] = [1, 2].map(NodeId::from_bits);
         let backup = |node: NodeId, copy: &str| -> Snapshot {
             let mut tags = copy_tags(copy, 1, &[]);
-            tags.push(format!("node={node}"));
+            tags.extend([format!("node={node}"), use_tag(20)]);
             serde_json::from_value(serde_json::json!({ "id": copy, "time": "", "tags": tags })).expect("it is valid")
         };
         let (old, new) = (backup(here, "left"), backup(there, "moved"));
-        for (copy, is_left) in [(None, true), (Some("left"), true), (Some("moved"), false), (Some("filled"), false)] {
-            assert_eq!(backup_of_later_copy(&[&old, &new], copy, here).is_some(), is_left, "{copy:?}");
+        for (copy, first_use, is_left) in
+            [("left", Some(10), true), ("moved", Some(10), false), ("filled", Some(30), false), ("filled", None, false)]
+        {
+            assert_eq!(backup_of_later_copy(&[&new], first_use, copy, here).is_some(), is_left, "{copy}");
         }
-        assert!(backup_of_later_copy(&[&old], None, here).is_none());
+        assert!(backup_of_later_copy(&[&new, &old], Some(10), "left", here).is_none());
     }
 }

@@ -18,6 +18,7 @@ const NODE_TAG: &str = "node=";
 const COPY_TAG: &str = "copy=";
 const COUNT_TAG: &str = "count=";
 const FORMER_COPY_TAG: &str = "replaces=";
+const USE_TAG: &str = "use=";
 const COMMAND_TAG: &str = "command=";
 const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
@@ -83,6 +84,11 @@ pub(in crate::transfers) fn copy_tags(id: &str, backups: u64, former_ids: &[Stri
     tags
 }
 
+/// Returns the tag that [`Snapshot::was_used_after`] reads.
+pub(in crate::transfers) fn use_tag(fencing_token: u64) -> String {
+    format!("{USE_TAG}{fencing_token}")
+}
+
 impl Snapshot {
     /// Returns the backups of a list, oldest first.
     pub(super) fn parse(list: &str) -> Result<Vec<Self>, Error> {
@@ -136,6 +142,11 @@ impl Snapshot {
         let has_higher_count = self.value(COUNT_TAG).parse::<u64>().is_ok_and(|count| count > backups);
         let is_replaced = self.tags.iter().any(|tag| tag.strip_prefix(FORMER_COPY_TAG) == Some(copy));
         is_replaced || (self.value(COPY_TAG) == copy && has_higher_count)
+    }
+
+    /// Whether a later task than the one with this token had used the saved copy.
+    pub fn was_used_after(&self, fencing_token: u64) -> bool {
+        self.value(USE_TAG).parse::<u64>().is_ok_and(|token| token > fencing_token)
     }
 
     pub fn recorded_bytes(&self) -> Option<u64> {
