@@ -8,10 +8,11 @@
 //! | `transfer=ID` | the transfer that has made it |
 //! | `node=ID` | the node whose copy it has |
 //! | `copy=ID`, `count=N`, `replaces=ID` | the id of that copy, the number of this backup of it, and its former ids |
+//! | `use=N` | the fencing token of the last task that had used that copy |
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
 //! | `extra` | a user has made it by hand |
 //! | `other-command` | a dump by hand, with another command than the stored one |
-//! | `command=N` | the checksum of a dump's command, if it has no schedule |
+//! | `command=N` | the checksum of a dump's command |
 //! | `confirmed` | a user has said that its data is right |
 //! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |
 //!
