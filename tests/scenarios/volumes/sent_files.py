@@ -72,7 +72,7 @@ def test_settings_that_a_task_saves_at_its_end_are_kept_and_return_with_a_rollba
     (remedy,) = re.findall(r"goatctl (cp .*)", project.apply())
     assert project.inside("web", "cat /conf/settings") == "a=2"
     project.cluster.goatctl(*shlex.split(remedy))
-    assert (project.cluster.root / "settings").read_text() == "a=1\nsaved\n"
+    assert (project.cluster.root / "from-task.settings").read_text() == "a=1\nsaved\n"
     project.change("rollback", "web")
     assert project.inside("web", "cat /conf/settings") == "a=1\nsaved"
 
