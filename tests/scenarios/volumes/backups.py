@@ -137,7 +137,7 @@ def test_a_restore_replaces_nothing_without_force(cluster: Cluster, directory: P
 
 
 def test_a_pause_ends_although_health_checks_start_all_the_time(cluster: Cluster, directory: Path) -> None:
-    cluster.goatctl("service", "update", "db", "--health-cmd", "true", "--health-interval", "100ms")
+    cluster.goatctl("service", "update", "db", "--health-cmd", "true", "--health-interval", "100ms", "--health-timeout", "10s")
     task = cluster.running("db")[0]["id"]
     for _ in range(3):
         cluster.goatctl("volume", "backup", "data", "--pause", *store_flags(directory / "store"), "--monitor", "0")
