@@ -8,6 +8,7 @@ volumes:
         dump: pg_dump -U postgres -Fc gallery
         load: pg_restore -U postgres -d gallery --clean --if-exists --single-transaction
         schedule: "0 3 * * *"
+        keep_last: 3
         keep_daily: 7
 
   uploads:
@@ -18,4 +19,5 @@ volumes:
         credentials_secret: s3
         pause: true
         schedule: "30 3 * * *"
+        keep_last: 3
         keep_daily: 7
