@@ -152,7 +152,8 @@ pub async fn report_displaced(client: &Client, volume: &str) {
             let task = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task);
             // A task that has ended before the restore may still be found, but has merged nothing.
             let task = task.filter(|_| spec.mode != Mode::Replicated { replicas: 0 });
-            let Some((task, list)) = task.zip(List::fetch(client, &spec.name, &mount.target).await) else {
+            let list = if task.is_some() { List::fetch(client, &spec.name, &mount.target).await } else { None };
+            let Some((task, list)) = task.zip(list) else {
                 unread = Some(mount.target.clone());
                 continue;
             };
