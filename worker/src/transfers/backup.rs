@@ -14,7 +14,7 @@ use goat_tree_copy::Tree;
 use tokio::sync::Notify;
 
 use super::job::{Error, Job, blocking, life_of};
-use super::restic::process::{Process, is_full, is_locked};
+use super::restic::process::{Process, is_full, is_locked, is_silent};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
@@ -284,7 +284,7 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
 async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) -> Result<(), Error> {
     let snapshot = job.progress().snapshot;
     // Tasks must not wait for a silent store twice. The managers record the failure, so its snapshot displaces no other.
-    if snapshot.is_empty() || (cause.is_permanent && cause.text.contains("has not answered for")) {
+    if snapshot.is_empty() || is_silent(cause) {
         return Ok(());
     }
     // Each further attempt would leave another one.

@@ -18,6 +18,8 @@ const MAX_STRETCH: u32 = 15;
 const PROBE_INTERVAL: Duration = Duration::from_secs(20);
 /// A part of restic's report of a request that it repeats.
 const RETRY: &str = "returned error, retrying";
+/// A part of each error about a store that does not answer.
+pub(super) const SILENT: &str = "has not answered for";
 /// A part of the names of the files in the node's `TMPDIR` that restic uploads. Each is open until its upload has ended.
 pub(super) const TEMPORARY_PACK: &str = "restic-temp-pack-";
 
@@ -114,7 +116,7 @@ impl Deadline {
         if self.at() < self.traffic_at + self.limit {
             format!("is too slow: restic has reported no progress for {} s", (self.limit * MAX_STRETCH).as_secs())
         } else {
-            format!("has not answered for {} s", self.limit.as_secs())
+            format!("{SILENT} {} s", self.limit.as_secs())
         }
     }
 }

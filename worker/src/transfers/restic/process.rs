@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
-use super::deadline::{Deadline, SAMPLE_INTERVAL, Sample, TEMPORARY_PACK};
+use super::deadline::{Deadline, SAMPLE_INTERVAL, SILENT, Sample, TEMPORARY_PACK};
 use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
 use crate::transfers::output::ErrorOutput;
@@ -66,6 +66,11 @@ impl Abandoned {
 /// Whether restic has failed because of another program's lock.
 pub(in crate::transfers) fn is_locked(error: &Error) -> bool {
     error.text.contains(LOCKED)
+}
+
+/// Whether restic was given up because its store did not answer.
+pub(in crate::transfers) fn is_silent(error: &Error) -> bool {
+    error.is_permanent && error.text.contains(SILENT)
 }
 
 /// Whether restic has failed for lack of space in the store. The errors of a dump command do not count.
@@ -182,7 +187,7 @@ impl Process {
     /// Returns the error about a store that has not answered, with restic's reports.
     pub fn silence_error(&self, limit: Duration) -> Error {
         let store = self.repository();
-        let text = format!("the store {store} has not answered for {} s. {}", limit.as_secs(), self.errors.text());
+        let text = format!("the store {store} {SILENT} {} s. {}", limit.as_secs(), self.errors.text());
         Error::permanent(text.trim_end())
     }
 
