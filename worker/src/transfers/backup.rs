@@ -152,7 +152,7 @@ async fn open_store(
     if let Some(newer) = last.filter(is_unknown).filter(|it| !origin.is_confirmed && it.is_of_other_node(origin.node)) {
         return Err(Error::permanent(format!(
             "the store has the backup {0:.8} of another node's copy, which the managers do not know, so {name} may be older; bring \
-             that data back with `goatctl volume restore {name} --force --backup {0:.8}`, or keep the present data with `goatctl volume \
+             that data back with `goatctl volume restore {name} --force --backup {0:.8}`, or let it expire with `goatctl volume \
              backup {name} --confirm`",
             newer.id
         )));
