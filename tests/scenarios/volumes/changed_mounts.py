@@ -364,3 +364,13 @@ def test_a_new_service_starts_with_an_earlier_copy_with_a_warning(cluster: Clust
     cluster.goatctl("volume", "rm", "copied", "--node", target)
     created = cluster.attempt("service", "create", "--name", "pg", "--replicas", 0, "--mount", "copied:/data", SHELL)
     expect(created.stderr, "copied has only earlier copies")
+
+
+@pytest.mark.full
+def test_apply_warns_of_the_backups_of_a_global_writer(cluster: Cluster, project: Project) -> None:
+    cluster.goatctl("secret", "create", "global-writer", "-", stdin="password")
+    backup = {"store": str(project.directory / "store"), "password_secret": "global-writer", "stop": True}
+    for mode, constraints, warns in [("rw", [], True), ("ro", [], False), ("rw", [f"node.hostname == {WORKERS[0]}"], False)]:
+        db = service(f"data:/data:{mode}", deploy={"mode": "global", "placement": {"constraints": constraints}})
+        project.write({"db": db}, volumes={"data": {"x-goat": {"backup": backup}}})
+        assert ("is global" in project.apply("--dry-run")) == warns

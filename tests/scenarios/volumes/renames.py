@@ -295,3 +295,20 @@ def test_a_deployer_is_warned_of_a_rename_that_it_cannot_take_back(cluster: Clus
     project.write({"app": failing("data:/data")}, volumes={"data": {}})
     expect(cluster.refusal(*deployer, *project.words("--prune")), "could not return", "licence", "has failed, too")
     assert "app" in service_keys(project)
+
+
+@pytest.mark.full
+def test_a_rename_in_two_runs_keeps_the_old_service_until_the_new_one_works(project: Project) -> None:
+    def write(key: str, check: str) -> None:
+        health = {"test": ["CMD", check], "interval": "1s"}
+        project.write({key: service(script=f"$$CHECK || exit 1; {IDLE}", environment={"CHECK": check}, healthcheck=health)})
+
+    write("web", "true")
+    project.apply()
+    write("app", "false")
+    project.refusal()
+    expect(project.refusal("--prune"), "not applied")
+    assert service_keys(project) == {"web", "app"}
+    write("app", "true")
+    project.apply("--prune")
+    assert service_keys(project) == {"app"}

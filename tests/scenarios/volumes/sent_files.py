@@ -535,6 +535,20 @@ def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: 
     for services in ({"admin": db, "db": db}, {"store": db}):
         project.define(**services)
         expect(project.refusal("--prune"), "data/1.log may be a file of a local run")
+    project.cluster.remove_services()
+    expect(project.refusal(), "data/1.log may be a file of a local run")
+
+
+@pytest.mark.full
+def test_a_reader_of_a_missing_directory_sees_the_data_inside(project: Project) -> None:
+    db = service("./d/db:/data")
+    project.define(db=db)
+    project.apply()
+    project.inside("db", "echo rows >/data/file")
+    project.define(db=db, reader=service("./d:/all:ro"))
+    project.apply()
+    assert project.inside("reader", "cat /all/db/file") == "rows"
+    expect(project.apply(), "nothing to do")
 
 
 def test_an_empty_inner_directory_keeps_the_owner_that_a_step_gives_it_and_its_parent(project: Project) -> None:

@@ -50,6 +50,8 @@ fn what_no_service_writes_is_sent_and_the_rest_is_data() {
         (&["./db:/db", "./db:/db:ro"], &["s__data.db:/db", "s__data.db:/db:ro"]),
         (&["./empty:/etc/app"], &["s__data.empty:/etc/app, archive /etc/app"]),
         (&["./www:/www", "./www:/etc/www:ro"], &["s__copy.www:/www, archive /www", "s__copy.www:/etc/www:ro"]),
+        (&["./d:/all:ro", "./d/a/db:/db"], &["s__data.d.a.db:/all/a/db:ro, archive /all", "s__data.d.a.db:/db"]),
+        (&["./d:/all:ro, ./a.conf:/all/a"], &["archive /all, file /all/a"]),
         (&["'.:/all:ro'", "./db:/db"], &["s__data.db:/all/db:ro, archive /all", "s__data.db:/db"]),
     ] {
         assert_eq!(mounted(&files, volumes, &[]), expected);
