@@ -184,6 +184,9 @@ async fn make_plan(
         let steps = renames::put_steps_first(&mut planned, current);
         writers::follow_earlier_writers(&mut planned, current, &steps);
         renames::delay_removals(&mut planned, current);
+        if !args.force {
+            renames::follow_present_heirs(&mut planned, current);
+        }
     }
     Ok(planned)
 }

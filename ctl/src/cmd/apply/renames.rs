@@ -7,6 +7,7 @@ use goat_core::model::{Resources, Route, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::mounts::has_same_program;
+use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::second_writers::Rivals;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
@@ -65,6 +66,41 @@ pub(super) fn delay_removals(planned: &mut [PlannedService], current: &[CurrentS
     }
 }
 
+/// Keeps each removed service, with its steps, until those run that an earlier `apply` may have created in its place.
+pub(super) fn follow_present_heirs(planned: &mut [PlannedService], current: &[CurrentService]) {
+    let later = removals_and_dependents(planned);
+    let changes = planned.to_vec();
+    let (removals, others): (Vec<_>, Vec<_>) = changes.iter().partition(|it| it.effect == Effect::Removed);
+    let staying: Vec<(&PlannedService, &ServiceSpec)> = others
+        .into_iter()
+        .filter_map(|it| Some((it, it.new_spec().or_else(|| current_spec(current, &it.name))?)))
+        .collect();
+    for old in removals.iter().filter_map(|it| current_spec(current, &it.name)) {
+        let is_alike = |new: &ServiceSpec| has_same_program(old, new) && has_same_command(old, new);
+        // A rename within this run is rolled back instead.
+        let is_renamed_now = staying.iter().any(|(it, new)| it.effect == Effect::Created && is_alike(new));
+        // Such a service may be unable to run before the removal.
+        let has_rival = staying.iter().any(|(_, new)| takes_from(None, new, old) || needs_same_room(old, new));
+        let may_hold_any_port =
+            old.image.is_empty() || old.container.networks.iter().any(|network| network.name == "host");
+        if is_renamed_now || has_rival || may_hold_any_port || old.job.is_some() || !has_tasks(old) {
+            continue;
+        }
+        for (heir, _) in staying.iter().filter(|(it, new)| is_alike(new) && !later.contains(&it.name)) {
+            let is_own = |name: &String| *name == old.name || old.placement.after.contains(name);
+            for removal in planned.iter_mut().filter(|it| it.effect == Effect::Removed && is_own(&it.name)) {
+                if removal.conditions().all(|(name, _)| *name != heir.name) {
+                    removal.follow(&heir.name);
+                }
+                // A failed step would keep the heir pending until the timeout.
+                for step in &heir.after {
+                    removal.depend_on(step, DependencyCondition::Completed);
+                }
+            }
+        }
+    }
+}
+
 /// Returns the names of the removed services, and of all that wait for one of them.
 fn removals_and_dependents(planned: &[PlannedService]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
@@ -94,7 +130,11 @@ pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
 
 fn needs_same_room(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let reserves = |spec: &ServiceSpec| spec.reservations != Resources::default() || !spec.generic_resources.is_empty();
-    reserves(old) && reserves(new) && old.command == new.command && old.args == new.args
+    reserves(old) && reserves(new) && has_same_command(old, new)
+}
+
+fn has_same_command(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.command == new.command && old.args == new.args
 }
 
 #[cfg(test)]
