@@ -122,13 +122,16 @@ fn names_in(dir: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Packs a directory. A read-only one gets the mount points of what covers parts of it.
+/// Packs a directory. A read-only one gets the mount points of what covers parts of it, and may be missing.
 pub fn pack(dir: &Path, selection: &Selection<'_>) -> io::Result<Packed> {
     let mut packer = Packer::new(dir, *selection);
-    packer.add_children(Path::new(""))?;
+    if dir.exists() || selection.is_writable {
+        packer.add_children(Path::new(""))?;
+    }
     let mut points = Covered::new();
     for (path, is_dir) in selection.covered.iter().filter(|_| !selection.is_writable) {
-        let parents = path.ancestors().skip(1).filter(|parent| !dir.join(parent).exists());
+        let parents =
+            path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty() && !dir.join(parent).exists());
         points.extend(parents.map(|parent| (parent.to_owned(), true)).chain([(path.clone(), *is_dir)]));
     }
     for (path, is_dir) in points {

@@ -19,7 +19,7 @@ use goat_proto::v1;
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
 use super::ignored::Ignored;
-use super::seeds::{Destination, Seeds, SentDirectory, archive_at, import_hint};
+use super::seeds::{DOCKER_DEFAULT, Destination, Seeds, SentDirectory, archive_at, import_hint};
 use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
@@ -66,8 +66,8 @@ fn volume_names(relative: &str, context: &Context<'_>) -> [String; 2] {
     ["data", "copy"].map(|kind| format!("{}__{kind}.{}", context.target.stack, path_label(relative, 80)))
 }
 
-/// `uses` are the mounts of one path in all services.
-fn classify(uses: &[&ProjectPath<'_>], context: &Context<'_>) -> Kind {
+/// `uses` are the mounts of one path in all services. `has_mount_points`: a service has something else mounted inside it.
+fn classify(uses: &[&ProjectPath<'_>], has_mount_points: bool, context: &Context<'_>) -> Kind {
     let (ProjectPath { path, relative, .. }, target) = (uses[0], context.target);
     let [data, copy] = volume_names(relative, context);
     let has_content = path.exists() && !archive::is_empty(path);
@@ -77,6 +77,8 @@ fn classify(uses: &[&ProjectPath<'_>], context: &Context<'_>) -> Kind {
         () if is_declared_read_only => Kind::ReadOnly,
         () if target.data.contains(&data) => Kind::Data(data),
         () if target.data.contains(&copy) => Kind::Copy(copy),
+        // Docker cannot create them in a read-only volume.
+        () if has_mount_points && uses.iter().all(|one| one.mount.read_only) => Kind::ReadOnly,
         () if !has_content && !uses.iter().all(|one| one.mount.read_only && path.exists()) => Kind::Data(data),
         () if uses.iter().any(|one| is_writer(one)) => Kind::Copy(copy),
         () => Kind::ReadOnly,
@@ -186,9 +188,22 @@ fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignore
         let inner = outer
             .filter(|_| path.is_dir() || !path.exists())
             .and_then(|outer| classify_inner(own, outer, context, ignored));
-        kinds.insert((*path).clone(), (inner.unwrap_or_else(|| classify(own, context)), own[0].clone()));
+        let kind = inner.unwrap_or_else(|| classify(own, needs_mount_points(path, drafts), context));
+        kinds.insert((*path).clone(), (kind, own[0].clone()));
     }
     kinds
+}
+
+fn is_inside(inner: &Path, outer: &Path) -> bool {
+    inner != outer && inner.starts_with(outer)
+}
+
+/// Whether a directory contains another mounted path, in the project or in a container.
+fn needs_mount_points(dir: &Path, drafts: &[PartialService<'_>]) -> bool {
+    drafts.iter().any(|draft| {
+        let is_covered = |outer: &str| draft.targets().any(|target| is_inside(Path::new(target), Path::new(outer)));
+        draft.paths.iter().any(|one| is_inside(&one.path, dir) || (one.path == dir && is_covered(&one.mount.target)))
+    })
 }
 
 /// Turns the paths of all services into mounts and files.
@@ -270,7 +285,8 @@ fn add(
     let ProjectPath { field, path, relative, mount, is_written } = one;
     let (kind, _) = &kinds[path];
     let file = |data: Vec<u8>| -> io::Result<v1::ServiceFile> {
-        let Access(user_id, group_id, mode) = Access::of(&path.metadata()?, false);
+        let Access(user_id, group_id, mode) =
+            if path.exists() { Access::of(&path.metadata()?, false) } else { DOCKER_DEFAULT };
         Ok(v1::ServiceFile {
             target: mount.target.clone(),
             user_id,
@@ -293,6 +309,9 @@ fn add(
             return Ok(());
         }
         Kind::ReadOnly => {
+            if !path.exists() {
+                field.warn(format!("{relative} does not exist, so it has only what is mounted inside it"));
+            }
             spec.files.push(file(archive::pack(path, &Selection::read_only(covered))?.compress("")?)?);
             return Ok(());
         }

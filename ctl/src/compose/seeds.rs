@@ -19,7 +19,7 @@ use super::volumes::ProjectPath;
 use super::{Context, Target};
 
 /// The owner and the mode of a volume that Docker has created.
-const DOCKER_DEFAULT: Access = Access(0, 0, 0o755);
+pub const DOCKER_DEFAULT: Access = Access(0, 0, 0o755);
 /// Ignored paths that a warning names.
 const MAX_NAMED: usize = 5;
 
