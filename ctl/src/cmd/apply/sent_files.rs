@@ -237,7 +237,7 @@ pub struct SentFiles {
 }
 
 impl SentFiles {
-    /// The stack must have the names of its versions. Fails if a directory in use would get new files that git may ignore.
+    /// The stack must have the names of its versions. Fails if an existing volume would get new files that git may ignore.
     pub async fn plan(
         client: &Client,
         stack: &Stack,
@@ -260,7 +260,9 @@ impl SentFiles {
             let present = writers_of(current.iter().filter(|now| !now.removed).map(|now| &now.spec), &directory.volume);
             let before = List::fetch_any(client, &present).await.map(|(list, _)| list);
             let has_archive = |writer: &Writer| next.is_some_and(|next| next.name == writer.archive.name);
-            let changes_live_files = !present.is_empty() && !present.iter().any(has_archive);
+            // A volume also has data while no service mounts it, as after `stack rm`.
+            let is_new = present.is_empty() && stack.directories.contains_key(&directory.volume);
+            let changes_live_files = !is_new && !present.iter().any(has_archive);
             let none = List::default();
             let list = before.as_ref().unwrap_or(&none);
             if let Some(doubt) = directory.doubt.as_ref().filter(|_| changes_live_files)
