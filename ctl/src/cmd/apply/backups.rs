@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::backup::{BackupSettings, place_of};
-use goat_core::model::{FileKind, ServiceSpec};
+use goat_core::model::volume::local_mounts;
+use goat_core::model::{FileKind, Mode, ServiceSpec};
 use goat_proto::v1;
 
+use super::data::{allows, may_have_volumes};
 use super::versions::NewFile;
 use crate::client::Client;
 use crate::cmd::file;
@@ -37,6 +39,7 @@ impl BackupChanges {
             let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
                 warn_about_unused_options(stack, name, wanted, new_files);
+                warn_about_global_writers(&context.client, stack, name).await?;
             }
             if stored.get(name).and_then(resolved) != wanted.as_ref().and_then(resolved) {
                 let checked = check(context, stack, name, wanted.as_ref(), new_files).await;
@@ -199,6 +202,26 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
             warn(format!("they keep the first content of the secret {secret}; the new one is {}", new.file.name));
         }
     }
+}
+
+/// A backup needs one copy of a volume, and a global service writes one on each of its nodes.
+async fn warn_about_global_writers(client: &Client, stack: &Stack, volume: &str) -> Result<(), Failure> {
+    for spec in stack.services.iter().map(|service| &service.spec).filter(|spec| spec.mode == Mode::Global) {
+        if !local_mounts(spec).any(|mount| mount.source == volume && !mount.read_only) {
+            continue;
+        }
+        let nodes = client.list_nodes(None).await?.nodes;
+        let count = nodes.iter().filter(|node| may_have_volumes(node) && allows(spec, node)).count();
+        if count > 1 {
+            print_stderr(&format!(
+                "warning: the backups of {volume}: they fail once several nodes have the volume, and {} is global and may \
+                 write it on {count} nodes; constrain it to one node, or use {{{{.Node.Hostname}}}} in the volume's name and \
+                 `goatctl volume backup` for each",
+                spec.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Lets a manager check new settings.

@@ -105,7 +105,7 @@ pub async fn check_global(client: &Client, specs: &[&ServiceSpec], findings: &mu
 }
 
 /// Whether a node counts in a search. The worker that has taken the name of a replaced node answers for its machine.
-fn may_have_volumes(node: &Node) -> bool {
+pub fn may_have_volumes(node: &Node) -> bool {
     has_docker(node) && !is_replaced(node)
 }
 
