@@ -334,3 +334,21 @@ fn a_follower_without_a_task_takes_its_volume_along() {
     start_move(&mut leader);
     assert_eq!(leader.state.transfer(TRANSFER).expect("it has started").volumes, ["data", "other"]);
 }
+
+#[test]
+fn a_task_returns_to_a_draining_source_until_the_deadline() {
+    for fail in FAILURES {
+        for (copy_ms, picture) in [(0, "1 running w1"), (600_000, "1 pending -")] {
+            let mut leader = running(mounting("data", 1));
+            leader.done(Action::DrainNode { node: SOURCE, within_ms: 600_000 });
+            start_move(&mut leader);
+            advance_to(&mut leader, TransferPhase::Copying);
+            leader.advance_clock(copy_ms);
+            fail(&mut leader);
+            leader.run_workers();
+            assert_eq!(leader.picture(DB), [picture]);
+            leader.run_workers_after(600_000);
+            assert_eq!(leader.picture(DB), ["1 pending -"]);
+        }
+    }
+}
