@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::model::image::listed_reference;
 use crate::model::{
-    Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId, Version,
-    volume,
+    Availability, Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId,
+    Version, volume,
 };
 use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
 use companions::Follower;
@@ -308,6 +308,8 @@ impl<'a> Scheduler<'a> {
             let (node, must_pull) = (candidate.node, filter::missing_image_bytes(candidate, request) > 0);
             let cannot_pull = must_pull && (spec.pull == PullPolicy::Never || failures.lacks_image);
             let avoided = (
+                // A task that resumes there would be evicted at once if another node fits.
+                node.availability == Availability::Drain,
                 companions::stranded(request.followers, candidate, task.reservations).count(),
                 follower_home.is_some_and(|home| home != node.id),
                 failures.weights.get(&node.id).copied().unwrap_or(0),

@@ -283,8 +283,13 @@ impl<'a> PlanChecker<'a> {
         let node = *self.rows.nodes.get(&id).ok_or("assigns to a node that does not exist")?;
         ensure(node.state == NodeState::Ready, "assigns to a node that is not ready")?;
         let resumes = self.state.resumes_on(task) == Some(id);
-        let is_open =
-            node.availability == Availability::Active || (resumes && node.availability == Availability::Pause);
+        let is_open = match node.availability {
+            Availability::Active => true,
+            Availability::Pause => resumes,
+            Availability::Drain => {
+                resumes && node.drain_until_ms.is_some_and(|until_ms| until_ms > self.state.clock_ms())
+            }
+        };
         ensure(is_open, "assigns to a node that is draining or paused")?;
         let is_fit =
             node.inventory.can_start(spec, self.state.format()) || (resumes && node.inventory.can_resume(spec));

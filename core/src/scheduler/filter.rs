@@ -123,6 +123,10 @@ impl Filter {
             Self::Volume => request.homes.iter().all(|home| home.nodes.contains(&node.id)),
             Self::Units => used.free_units(node, request.spec).is_some(),
             Self::Ready => node.state == NodeState::Ready,
+            Self::Active if node.availability == Availability::Drain && request.resumes_on == Some(node.id) => {
+                let until_ms = request.state.resumes_until_ms(request.task, node.id);
+                until_ms.is_some_and(|until_ms| until_ms > request.state.clock_ms())
+            }
             Self::Active => node.availability != Availability::Drain,
             Self::Unpaused => node.availability != Availability::Pause || request.resumes_on == Some(node.id),
             Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),

@@ -156,7 +156,10 @@ pub(super) fn assign_to(apply: &mut Apply<'_>, task: &mut Task, node: NodeId) {
 /// Whether the node can start the task now. The service's placement may have changed since the plan was made.
 fn can_start_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     if apply.state.resumes_on(task) == Some(id) {
-        let is_open = |node: &Node| node.state == NodeState::Ready && node.availability != Availability::Drain;
+        // If the deadline has passed since the plan, the next plan stops the task. No change would report a skipped step.
+        let has_deadline = apply.state.resumes_until_ms(task, id).is_some();
+        let is_open =
+            |node: &Node| node.state == NodeState::Ready && (node.availability != Availability::Drain || has_deadline);
         let can_resume = |node: &Node| apply.state.spec_of(task).is_some_and(|spec| node.inventory.can_resume(spec));
         return apply.state.node(id).is_some_and(|node| is_open(node) && can_resume(node))
             && has_room(apply, id, task)

@@ -62,6 +62,14 @@ impl State {
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
     }
 
+    /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
+    /// left the stopped task running until its deadline.
+    pub(crate) fn resumes_until_ms(&self, task: &Task, node: NodeId) -> Option<u64> {
+        let spec = self.spec_of(task)?;
+        let is_replica = task.handover.is_none() && spec.mode != Mode::Global && spec.job.is_none();
+        self.node(node)?.drain_until_ms.filter(|_| is_replica)
+    }
+
     /// Whether a task mounts what the last started one of its slot did. Otherwise it is bound by its constraints, even if it resumes.
     pub(crate) fn has_mounts_of_last_start(&self, task: &Task) -> bool {
         let mounts = |task: &Task| self.spec_of(task).map(|spec| &spec.mounts);
