@@ -4,7 +4,9 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::node::{DISK_PRESSURE, FORMAT_LABEL};
 use goat_core::model::transfer::{TransferChange, TransferPhase};
-use goat_core::model::{Availability, Constraint, Inventory, Mode, Mount, RestartCondition, ServiceSpec, TaskState};
+use goat_core::model::{
+    Availability, Constraint, Inventory, Mode, Mount, NodeId, RestartCondition, ServiceSpec, TaskState,
+};
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::{plan_move, restore_target};
 use goat_core::volumes::transfers::{MoveRequest, ONE_OFF_WAIT_MS, plan_timed};
@@ -351,4 +353,33 @@ fn a_task_returns_to_a_draining_source_until_the_deadline() {
             assert_eq!(leader.picture(DB), ["1 pending -"]);
         }
     }
+}
+
+/// Creates `web` with a new volume while `data` is copied, and gives that volume to `db`, too. Returns the nodes of both afterwards.
+fn nodes_after_sharing(web: ServiceSpec) -> [Option<NodeId>; 2] {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Copying);
+    let shared = Mount { target: "/shared".into(), ..web.mounts[0].clone() };
+    let web = leader.start(2, ServiceSpec { name: "web".into(), ..web });
+    leader.update(DB, |spec| spec.mounts.push(shared));
+    leader.run_workers();
+    report(&mut leader, Ok(()));
+    leader.run_workers();
+    assert_eq!(leader.newest(DB, 1).spec_version, leader.service_row(DB).spec_version);
+    [DB, web].map(|id| leader.newest(id, 1).node)
+}
+
+#[test]
+fn a_new_shared_volume_is_created_where_a_move_ends() {
+    let mut web = mounting("shared", 1);
+    web.placement.near_volumes = vec!["data".into()];
+    assert_eq!(nodes_after_sharing(web), [Some(TARGET); 2]);
+}
+
+#[test]
+fn a_move_does_not_leave_a_volume_behind_that_was_added_during_the_copy() {
+    let mut web = mounting("shared", 1);
+    web.placement.constraints = vec![crate::support::on_node("w1")];
+    assert_eq!(nodes_after_sharing(web), [Some(SOURCE); 2]);
 }
