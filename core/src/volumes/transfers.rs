@@ -476,8 +476,12 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
     }
 }
 
-/// Refuses to take volumes from a node that can run their tasks to one that was drained during the copy.
+/// Refuses to take volumes from a node that can run their tasks to one that cannot, after a drain or an update during the copy.
 fn check_switch(state: &State, row: &Transfer, target: &Node) -> Result<(), String> {
+    let is_left = |copy: &Volume| Some(copy.node) == row.source() && !copy.is_untied;
+    if let Some((service, other)) = companion_on(state, &row.volumes, is_left) {
+        return Err(format!("{service} now also mounts {other}, so the data stays; repeat the move with --all"));
+    }
     let mut homes =
         row.volumes.iter().flat_map(|name| state.volumes().nodes_with(name)).filter_map(|id| state.node(id));
     let strands_tasks = target.availability == Availability::Drain

@@ -55,7 +55,19 @@ impl State {
         holding.find(|transfer| {
             volume::local_mounts(spec).any(|mount| transfer.volumes.iter().any(|name| is_named(mount, name)))
                 || self.companions_of(transfer).contains(&task.service)
+                || self.waits_for_home(task, transfer)
         })
+    }
+
+    /// Whether a task would create a volume next to one that is on its way to another node.
+    fn waits_for_home(&self, task: &Task, row: &Transfer) -> bool {
+        let Some(spec) = self.spec_of(task) else { return false };
+        self.format() >= LIVES_FORMAT
+            && task.node.is_none()
+            && spec.placement.near_volumes.iter().any(|name| row.volumes.contains(name))
+            && !self.is_in_place(row)
+            && volume::binding_mounts(spec).next().is_some()
+            && self.volumes.homes(self, task, spec).is_empty()
     }
 
     /// Whether a task runs only once, and a load runs in another service. A step would migrate a part of the dump.
