@@ -134,3 +134,36 @@ fn a_load_waits_for_a_migration_unless_it_runs_there() {
         assert_eq!(phase(&leader), expected);
     }
 }
+
+#[test]
+fn a_step_does_not_start_after_a_failed_load_until_another_load_or_a_restart() {
+    let ways: [fn(&mut Leader, ServiceId); 2] = [
+        |leader, step| {
+            leader.done(Action::RestartTask { id: leader.newest(step, 1).id });
+        },
+        |leader, _| {
+            let id = goat_core::model::TransferId::from_bits(2);
+            let work = leader.state.transfer(TRANSFER).expect("it has failed").work.clone();
+            leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], SOURCE, work)));
+            for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+                leader.done(Action::ChangeTransfers(TransferChange::Complete {
+                    id,
+                    phase,
+                    progress: Default::default(),
+                }));
+            }
+        },
+    ];
+    for way_on in ways {
+        let mut leader = running(mounting("data", 1));
+        begin_load(&mut leader);
+        let step = start_step(&mut leader);
+        leader.advance_clock(1_000);
+        report(&mut leader, Err("syntax error".into()));
+        leader.run_workers();
+        assert_eq!(leader.picture(step), ["1 pending -"]);
+        way_on(&mut leader, step);
+        leader.run_workers();
+        assert_eq!(leader.picture(step), ["1 running w1"]);
+    }
+}
