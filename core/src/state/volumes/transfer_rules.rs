@@ -80,6 +80,25 @@ impl State {
             && self.tasks_loading(row).any(|other| other.service != task.service)
     }
 
+    /// Returns the load that has failed while a step waited, as long as the step's volume has the data that it has left.
+    pub(crate) fn failed_load_before(&self, task: &Task) -> Option<&Transfer> {
+        let spec = self.spec_of(task)?;
+        // The next load needs its server, and a job that waited would hold up its later runs.
+        if spec.restart.condition != RestartCondition::No || spec.job.is_some() || spec.is_evidently_server() {
+            return None;
+        }
+        let names = volumes_of(self, task);
+        let mut loads = self.transfers.ended.values().filter(|row| row.work.kind() == TransferKind::Load);
+        loads.find(|row| {
+            let name = &row.volumes[0];
+            // Only a load that has broken off begins a life.
+            let is_partial = |copy: &Volume| !copy.is_spare && copy.life == Some(row.new_life());
+            task.created_at_ms < row.phase_since_ms
+                && names.contains(name)
+                && self.volumes.copies(name.clone()).any(is_partial)
+        })
+    }
+
     /// Returns the tasks in which the command of a load may be running.
     pub(crate) fn tasks_loading<'a>(&'a self, row: &'a Transfer) -> impl Iterator<Item = &'a Task> {
         self.tasks_mounting(&row.volumes).filter(move |task| {
