@@ -383,3 +383,17 @@ fn a_move_does_not_leave_a_volume_behind_that_was_added_during_the_copy() {
     web.placement.constraints = vec![crate::support::on_node("w1")];
     assert_eq!(nodes_after_sharing(web), [Some(SOURCE); 2]);
 }
+
+#[test]
+fn a_restore_starts_a_server_that_was_given_up_but_no_migration() {
+    for (ports, picture) in [(vec![tcp(5432)], "1 running w1"), (Vec::new(), "1 failed w1")] {
+        let mut leader = running(restarting(RestartCondition::No, ServiceSpec { ports, ..mounting("data", 1) }));
+        leader.fail(leader.newest(DB, 1).id, "exit");
+        leader.run_workers();
+        leader.done(crate::files::create("password", 9));
+        leader.done(restore(SOURCE, true));
+        advance_to(&mut leader, TransferPhase::Done);
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), [picture]);
+    }
+}
