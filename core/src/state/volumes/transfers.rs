@@ -13,11 +13,14 @@ use crate::model::transfer::{
 };
 use crate::model::validate::transfers::validate_transfer;
 use crate::model::volume::binding_mounts;
-use crate::model::{Cause, Desired, LifeId, NodeId, NodeState, Task, TransferId, Version, Volume};
+use crate::model::{Cause, Desired, LifeId, NodeId, NodeState, Task, TaskId, TaskState, TransferId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
-use crate::state::{State, volumes};
+use crate::state::{State, services, volumes};
+
+/// Maximum number of failed tasks that the end of one transfer restarts.
+const MAX_RESTARTED_TASKS: usize = 500;
 
 /// The table, in two parts.
 #[derive(Debug, Clone, Default)]
@@ -178,6 +181,7 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
             set_aside_unsaved_copies(apply, &row.volumes[0], Some(backup));
             switch_node(apply, &row.volumes[0], row.node, true);
             continue_restored_life(apply, &row);
+            restart_failed_servers(apply, &row);
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Import { .. }) => {
@@ -185,6 +189,7 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
             set_aside_unsaved_copies(apply, name, None);
             switch_node(apply, name, row.node, true);
             set_life(apply, name, row.node, row.progress.life.unwrap_or(row.new_life()));
+            restart_failed_servers(apply, &row);
             TransferPhase::Done
         }
         (TransferPhase::Copying, TransferWork::Load { backup, .. }) => {
@@ -203,6 +208,29 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
         (TransferPhase::Stopping | TransferPhase::Done | TransferPhase::Failed, _) => return,
     };
     enter(apply, row, next);
+}
+
+/// Replaces the tasks of servers that have failed with the earlier files, whatever their restart policy. Any other service stays
+/// as it is: it may be the migration that has damaged them.
+fn restart_failed_servers(apply: &mut Apply<'_>, row: &Transfer) {
+    let state = &*apply.state;
+    if state.format() < LIVES_FORMAT {
+        return;
+    }
+    let name = &row.volumes[0];
+    let gets_files = |task: &Task| {
+        volumes::is_bound_to(state, task, name)
+            || (task.node == Some(row.node) && volumes::volumes_of(state, task).contains(name))
+    };
+    let servers = state.services_mounting(name).filter(|it| it.spec.job.is_none() && it.spec.is_evidently_server());
+    let tasks = servers.flat_map(|it| state.slots(it.id).filter_map(move |(slot, _)| state.incumbent(it.id, slot)));
+    let failed =
+        tasks.filter(|task| task.state == TaskState::Failed && task.desired == Desired::Running && gets_files(task));
+    let ids: Vec<TaskId> = failed.map(|task| task.id).take(MAX_RESTARTED_TASKS).collect();
+    for id in ids {
+        // Only the task of a removed service is refused.
+        let _ = services::restart_task(apply, id);
+    }
 }
 
 /// Gives a volume the life of the backup that it has got. An older agent reports none, and reads only backups without one.
