@@ -250,3 +250,38 @@ fn a_backup_with_other_secrets_leaves_the_failure_of_the_schedule() {
     }
     assert!(leader.state.backups_of("data").is_some_and(|row| row.last.is_some() && row.failure.is_some()));
 }
+
+#[test]
+fn a_schedule_does_not_wait_after_a_backup_by_hand_or_one_that_has_stopped_nothing() {
+    for (is_by_hand, replicas, last_phase) in
+        [(true, 1, TransferPhase::Copying), (false, 1, TransferPhase::Preparing), (false, 0, TransferPhase::Copying)]
+    {
+        let mut leader = with_schedule(BackupMethod::Stop);
+        leader.update(DB, |spec| spec.mode = goat_core::model::Mode::Replicated { replicas });
+        leader.run_workers();
+        if is_by_hand {
+            let settings = leader.state.backups_of("data").expect("it is set").settings.clone();
+            let work = TransferWork::Backup(Box::new(settings));
+            leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+        } else {
+            follow_schedule(&mut leader, 1);
+        }
+        advance_to(&mut leader, last_phase);
+        leader.advance_clock(HOUR_MS);
+        report(&mut leader, Err("the store has not answered".into()));
+        assert!(plan_timed(&leader.state, leader.now_ms, TRANSFER).is_some(), "{is_by_hand} {replicas} {last_phase:?}");
+    }
+}
+
+#[test]
+fn the_return_of_a_node_does_not_end_the_wait_after_a_long_failure() {
+    let mut leader = with_schedule(BackupMethod::Stop);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    leader.advance_clock(120_000);
+    lose(&mut leader, SOURCE);
+    leader.advance_clock(1);
+    leader.register(Registration::current(SOURCE.bits()));
+    let is_due_after = |minutes: u64| plan_timed(&leader.state, leader.now_ms + minutes * 60_000, TRANSFER).is_some();
+    assert_eq!([2, 31].map(is_due_after), [false, true]);
+}
