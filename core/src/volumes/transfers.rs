@@ -555,8 +555,8 @@ pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<Tran
     }
     // The backup of a volume that is in a transfer stays due.
     for row in state.all_backups().filter(|row| state.transfer_of(&row.volume).is_none()) {
-        let due_at_ms = row.due_at_ms(now_ms).filter(|_| !is_backing_off(state, row, now_ms));
-        if let Some(due_at_ms) = due_at_ms.or_else(|| second_attempt(state, row, now_ms)) {
+        let due_at_ms = row.due_at_ms(now_ms).or_else(|| second_attempt(state, row, now_ms));
+        if let Some(due_at_ms) = due_at_ms.filter(|_| !is_backing_off(state, row, now_ms)) {
             return Some(TransferChange::StartScheduled { id: new_id, volume: row.volume.clone(), due_at_ms });
         }
     }
@@ -569,8 +569,12 @@ fn is_backing_off(state: &State, row: &VolumeBackups, now_ms: u64) -> bool {
         return false;
     }
     let backups = state.transfers().filter(|it| it.work.kind() == TransferKind::Backup && it.volumes[0] == row.volume);
-    backups.max_by_key(|it| it.started_at_ms).is_some_and(|last| {
+    backups.filter(|it| !it.is_extra).max_by_key(|it| it.started_at_ms).is_some_and(|last| {
+        // Tasks are down only during the copy. Earlier formats do not record the phase of a failure.
+        let was_copying = row.incomplete.contains(&last.id) || state.format() < LIVES_FORMAT;
         last.phase == TransferPhase::Failed
+            && was_copying
+            && state.services_mounting(&row.volume).any(|service| state.slots(service.id).next().is_some())
             && last.started_at_ms + LONG_FAILURE_MS <= last.phase_since_ms
             && now_ms < last.phase_since_ms + FAILURE_BACKOFF_MS
     })
