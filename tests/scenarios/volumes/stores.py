@@ -336,6 +336,36 @@ def test_the_stored_load_command_does_not_get_the_dump_of_another_command_unaske
     assert restored(cluster, "--backup", regular) == "rows"
 
 
+@pytest.mark.full
+def test_a_dump_from_before_a_change_of_the_stored_command_needs_its_load_command(cluster: Cluster, directory: Path) -> None:
+    load = ["--load", "sh -c 'cat >/data/db'"]
+    (cluster.files("data") / "db").write_text("rows")
+    back_up(cluster, directory, "--dump", "printf wiki", *load)
+    cluster.goatctl("volume", "backup", "data", "--dump", "cat /data/db", "--schedule", "0 3 29 2 *")
+    (dump,) = cluster.read("volume", "backups", "data")
+    for options in ([], ["--backup", dump["id"]]):
+        expect(cluster.refusal("volume", "restore", "data", "--force", *options), "another command", "--load")
+    assert (cluster.files("data") / "db").read_text() == "rows"
+    assert restored(cluster, "--backup", dump["id"], *load) == "wiki"
+
+
+@pytest.mark.full
+def test_a_restore_names_the_unrecorded_volume_that_it_replaces(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "rows")
+    cluster.docker("w1", "/volumes/create", "-H", "Content-Type: application/json", "-d", '{"Name": "by-hand"}')
+    for name, is_named in (("by-hand", True), ("fresh", False)):
+        ended = cluster.attempt("volume", "restore", "data", "--as", name, "--to", "w1", "--force", "--monitor", "0")
+        assert ended.returncode == 0, ended.stderr
+        assert (f"replaces the Docker volume {name} on w1" in ended.stderr) == is_named
+
+
+@pytest.mark.full
+def test_a_list_of_backups_is_refused_for_an_unknown_name(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "rows")
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "backups", "dtaa", *store), 'no volume "dtaa"')
+
+
 def test_a_backup_whose_files_were_cut_replaces_no_data(cluster: Cluster, directory: Path, hook: Path) -> None:
     save(cluster, directory, "rows")
     # The result of `restic repair snapshots`, which 0.14 lacks.
