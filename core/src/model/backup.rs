@@ -158,6 +158,11 @@ impl BackupStore {
     }
 }
 
+/// Returns the number that tells the commands of dumps apart. Stores have it in their tags, so it must not change.
+pub fn checksum_of_command(command: &[String]) -> u32 {
+    crc32fast::hash(command.join("\0").as_bytes())
+}
+
 /// See [`BackupStore::place`].
 pub fn place_of(repository: &str) -> String {
     Path::new(repository).components().collect::<PathBuf>().to_string_lossy().into_owned()

@@ -96,7 +96,7 @@ pub(super) async fn run(
 
 fn command_checksum(settings: &BackupSettings) -> Option<u32> {
     let BackupMethod::Dump { command, .. } = &settings.method else { return None };
-    Some(crc32fast::hash(command.join("\0").as_bytes()))
+    Some(goat_core::model::backup::checksum_of_command(command))
 }
 
 async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {

@@ -1,6 +1,6 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
-use goat_core::model::backup::place_of;
+use goat_core::model::backup::{checksum_of_command, place_of};
 use goat_core::model::{LifeId, Mode, ServiceSpec};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
@@ -153,6 +153,7 @@ async fn with_name_in_stack(context: &CommandContext, key: &str, failure: Failur
 }
 
 /// Returns the stored load command if the wanted backup is a dump. The store may also have backups of files.
+/// Refuses a dump of another command than the stored one, since it may be of another database.
 async fn stored_load_command(
     context: &CommandContext,
     name: &str,
@@ -168,8 +169,23 @@ async fn stored_load_command(
     let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));
     let chosen = wanted.max_by_key(|it| (it.life == row.life, is_last_good(it)));
-    let is_dump = chosen.is_some_and(|it| it.method == DUMP_METHOD);
-    Ok(if is_dump { known.load_command.clone() } else { Vec::new() })
+    let Some(dump) = chosen.filter(|it| it.method == DUMP_METHOD) else { return Ok(Vec::new()) };
+    let stored_checksum = checksum_of_command(&known.dump_command);
+    let has_stored_command =
+        |it: &Backup| it.command_checksum.map_or(!it.has_other_command, |sum| sum == stored_checksum);
+    if has_stored_command(dump) {
+        return Ok(known.load_command.clone());
+    }
+    let regular = backups
+        .iter()
+        .rfind(|it| it.method == DUMP_METHOD && it.life == dump.life && !it.is_small && has_stored_command(it));
+    let other_way =
+        regular.map(|it| format!("; `--backup {:.8}` restores the last regular one", it.id)).unwrap_or_default();
+    let text = format!("the dump {:.8} was made with another command than the stored one", dump.id);
+    Err(Failure::failed(text).with_hint(format!(
+        "it may be of another database, so name its load command: `--backup {:.8} --load COMMAND`{other_way}",
+        dump.id
+    )))
 }
 
 /// Returns the earlier copies on removed nodes. No command reaches their files, but tasks would wait for them.
@@ -296,7 +312,7 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         is_confirmed: !it.is_small,
         is_extra: false,
         has_other_command: it.has_other_command,
-        command_checksum: None,
+        command_checksum: it.command_checksum,
     };
     let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
     let catalogue = Catalogue(backups.iter().map(stored).collect());

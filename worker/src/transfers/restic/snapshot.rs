@@ -188,6 +188,7 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         life: stored.life.to_string(),
         size_bytes: stored.size_bytes,
         has_other_command: stored.has_other_command,
+        command_checksum: stored.command_checksum,
         is_small: catalogue.larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()
