@@ -103,6 +103,7 @@ async fn start(
     if request.force && request.load_command.is_empty() {
         let replaced = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
+        set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {

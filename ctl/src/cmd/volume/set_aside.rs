@@ -1,7 +1,9 @@
-//! Asks before a transfer replaces a copy that was set aside. `--force` is no answer: the user may mean only the copy in use.
+//! Asks before a transfer replaces a copy that was set aside or is not recorded.
+//! `--force` is no answer: the user may mean only the copy in use.
 
-use goat_proto::v1::Volume;
+use goat_proto::v1::{FindVolumesRequest, Node, Volume};
 
+use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::confirmation;
 use crate::exit::{Failure, print_stderr};
 
@@ -20,6 +22,41 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
         }
     }
     Ok(())
+}
+
+/// Warns if a forced restore replaces a Docker volume that the cluster has not recorded, and asks on a terminal.
+pub(super) async fn confirm_unrecorded(
+    client: &Client,
+    volumes: &[Volume],
+    name: &str,
+    to: &str,
+) -> Result<(), Failure> {
+    let nodes = client.list_nodes(None).await?.nodes;
+    let Some(Node { id, name: node, .. }) = target_without_record(&nodes, volumes, name, to) else { return Ok(()) };
+    let request = FindVolumesRequest { node: id.clone(), volumes: vec![name.to_owned()] };
+    match client.operate(request, NodeOperationsClient::find_volumes).await {
+        Ok(found) if found.volumes.is_empty() => {}
+        Ok(_) => {
+            print_stderr(&format!(
+                "warning: this replaces the Docker volume {name} on {node}, which the cluster has not recorded"
+            ));
+            if confirmation::can_ask() && !confirmation::agrees("Replace it?")? {
+                return Err(Failure::failed("nothing was changed: not confirmed")
+                    .with_hint("--as NAME restores into another volume"));
+            }
+        }
+        // An older node or manager cannot answer.
+        Err(_) => print_stderr(&format!("warning: if {node} has a Docker volume {name}, this replaces it")),
+    }
+    Ok(())
+}
+
+/// Without `--to`, the managers spare such a volume, unless they know only one node and no copy in use.
+fn target_without_record<'a>(nodes: &'a [Node], volumes: &[Volume], name: &str, to: &str) -> Option<&'a Node> {
+    let copies = || volumes.iter().filter(|copy| copy.name == name);
+    let is_implied = to.is_empty() && nodes.len() == 1 && copies().all(|copy| copy.is_spare);
+    let target = nodes.iter().find(|node| is_implied || node.name == to || node.id == to)?;
+    (target.state == "ready" && copies().all(|copy| copy.node_id != target.id)).then_some(target)
 }
 
 fn is_replaced(copy: &Volume, names: &[String], to: &str) -> bool {
@@ -59,6 +96,17 @@ mod tests {
         assert!(is_replaced(&copy, &names, "c") && is_replaced(&copy, &names, "id"));
         assert!(!is_replaced(&copy, &names, "a") && !is_replaced(&copy, &[], "c"));
         assert!(!is_replaced(&Volume { is_diverged: false, ..copy }, &names, "c"));
+    }
+
+    #[test]
+    fn the_only_node_is_asked_for_an_unrecorded_volume() {
+        let nodes =
+            ["a", "b"].map(|id| Node { id: id.into(), name: id.into(), state: "ready".into(), ..Node::default() });
+        let recorded = [Volume { name: "data".into(), node_id: "a".into(), ..Volume::default() }];
+        assert_eq!(target_without_record(&nodes[..1], &[], "data", ""), Some(&nodes[0]));
+        assert_eq!(target_without_record(&nodes[..1], &recorded, "data", ""), None);
+        assert_eq!(target_without_record(&nodes, &[], "data", ""), None);
+        assert_eq!(target_without_record(&nodes, &recorded, "data", "b"), Some(&nodes[1]));
     }
 
     #[test]
