@@ -311,6 +311,10 @@ pub async fn list(
 ) -> Result<(), Failure> {
     let known = stored_settings(&context.client, name).await?;
     let backups = read_store(context, name, node, store_of(flags, known.store, name)?).await?;
+    if backups.is_empty() && known.method.is_empty() {
+        let hint = "the store has no backup with that name either; the volume of a stack is named STACK_KEY";
+        named(context.client.list_volumes().await?, name, None).map_err(|failure| failure.with_hint(hint))?;
+    }
     let at_ms = |it: &Backup| {
         it.time.parse::<jiff::Timestamp>().ok().and_then(|at| at.as_millisecond().try_into().ok()).unwrap_or(0)
     };
