@@ -46,7 +46,7 @@ fn mounts_of<'a>(spec: &'a ServiceSpec, name: &'a str) -> impl Iterator<Item = &
     spec.mounts.iter().filter(move |mount| volume::may_be_named(mount, spec, name))
 }
 
-fn writes(spec: &ServiceSpec, name: &str) -> bool {
+pub(super) fn writes(spec: &ServiceSpec, name: &str) -> bool {
     mounts_of(spec, name).any(|mount| !mount.read_only)
 }
 
