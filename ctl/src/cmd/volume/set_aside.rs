@@ -1,6 +1,7 @@
 //! Asks before a transfer replaces a copy that was set aside or is not recorded.
 //! `--force` is no answer: the user may mean only the copy in use.
 
+use goat_core::model::{Mode, ServiceSpec};
 use goat_proto::v1::{FindVolumesRequest, Node, Volume};
 
 use crate::client::{Client, NodeOperationsClient};
@@ -63,15 +64,36 @@ fn is_replaced(copy: &Volume, names: &[String], to: &str) -> bool {
     copy.is_diverged && names.contains(&copy.name) && (copy.node == to || copy.node_id == to)
 }
 
-/// Returns these volumes, and those that `--all` may take along: they are on the same node, and linked by services.
-pub(super) fn with_linked(volumes: &[Volume], names: &[String]) -> Vec<String> {
+/// Returns these services, and those that leave a node with them, as `State::namespace_companions` does for the managers.
+fn with_companions<'a>(names: &'a [String], specs: &[&'a ServiceSpec]) -> Vec<&'a String> {
+    let joins = |follower: &ServiceSpec, owner: &ServiceSpec| {
+        follower.container.joined_services().any(|(_, name)| name == owner.name)
+    };
+    let (mut unvisited, mut others): (Vec<&ServiceSpec>, Vec<&ServiceSpec>) =
+        specs.iter().copied().partition(|spec| names.contains(&spec.name));
+    let mut found: Vec<&String> = names.iter().collect();
+    while let Some(member) = unvisited.pop() {
+        for other in others.extract_if(.., |it| {
+            (joins(it, member) && it.mode != Mode::Global)
+                || (joins(member, it) && it.mode == Mode::Replicated { replicas: 1 })
+        }) {
+            found.push(&other.name);
+            unvisited.push(other);
+        }
+    }
+    found
+}
+
+/// Returns these volumes, and those that `--all` may take along: they are on the same node, and linked by services or namespaces.
+pub(super) fn with_linked(volumes: &[Volume], specs: &[&ServiceSpec], names: &[String]) -> Vec<String> {
     let (mut linked, mut others): (Vec<&Volume>, Vec<&Volume>) =
         volumes.iter().filter(|copy| !copy.is_spare).partition(|copy| names.contains(&copy.name));
     let mut found = names.to_vec();
     while let Some(copy) = linked.pop() {
-        for other in others.extract_if(.., |it| {
-            it.node_id == copy.node_id && it.services.iter().any(|name| copy.services.contains(name))
-        }) {
+        let services = with_companions(&copy.services, specs);
+        for other in others
+            .extract_if(.., |it| it.node_id == copy.node_id && it.services.iter().any(|name| services.contains(&name)))
+        {
             found.push(other.name.clone());
             linked.push(other);
         }
@@ -116,6 +138,19 @@ mod tests {
             services: services.split(' ').map(String::from).collect(),
             ..Volume::default()
         });
-        assert_eq!(with_linked(&volumes, &["a".to_owned()]), ["a", "b", "c"]);
+        assert_eq!(with_linked(&volumes, &[], &["a".to_owned()]), ["a", "b", "c"]);
+
+        // y and z join a service that has no volume.
+        let [mut y, mut z, mut vpn] = ["y", "z", "vpn"].map(|name| ServiceSpec {
+            name: name.into(),
+            mode: Mode::Replicated { replicas: 1 },
+            ..ServiceSpec::default()
+        });
+        for follower in [&mut y, &mut z] {
+            follower.container.namespaces.insert("net".into(), "service:vpn".into());
+        }
+        assert!(with_linked(&volumes, &[&y, &z, &vpn], &["a".to_owned()]).contains(&"d".to_owned()));
+        vpn.mode = Mode::Global;
+        assert_eq!(with_linked(&volumes, &[&y, &z, &vpn], &["a".to_owned()]), ["a", "b", "c"]);
     }
 }

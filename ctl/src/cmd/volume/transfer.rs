@@ -244,7 +244,13 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
         return crate::cmd::file::report(context, &names.join(", "), &format!("is on {node} already"));
     }
     if force {
-        let moved = if all { set_aside::with_linked(&volumes, &left) } else { left.clone() };
+        let moved = if all {
+            let services = current_services(context).await?;
+            let specs: Vec<_> = services.iter().filter(|it| !it.removed).map(|it| &it.spec).collect();
+            set_aside::with_linked(&volumes, &specs, &left)
+        } else {
+            left.clone()
+        };
         set_aside::confirm_replacement(&volumes, &moved, &node)?;
     }
     let started =
