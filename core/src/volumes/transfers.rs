@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::commands::{candidates, check_load, is_step};
+use super::commands::{candidates, check_load, is_step, writes};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::{stops, turns};
 use crate::codec::LIVES_FORMAT;
@@ -320,7 +320,9 @@ fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a Servic
         }
         // A server may have this policy, too. It is checked, has a port, or has run for long.
         let is_young = task.created_at_ms.saturating_add(ONE_OFF_WAIT_MS) > row.started_at_ms;
-        is_step(state, spec) || (spec.stack().is_some() && !spec.is_evidently_server() && is_young)
+        // A load stops no task, so only a writer is in its way.
+        let is_affected = row.work.kind() != TransferKind::Load || writes(spec, &row.volumes[0]);
+        is_step(state, spec) || (spec.stack().is_some() && !spec.is_evidently_server() && is_young && is_affected)
     };
     disturbed_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
 }

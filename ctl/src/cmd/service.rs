@@ -4,11 +4,13 @@ use goat_core::model::{Mode, ServiceSpec, UpdateState};
 use goat_proto::convert::{ModeName, WireEnum};
 use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceRequest, Service, ServiceReply, Task};
 
+use super::apply::sent_files;
 use super::images::ImageResolver;
 use super::{changed_mounts, last_output, run_args, second_writers};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
+use crate::compose::archive_at;
 use crate::describe::{port_text, revision_text, spec_page};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::option_names::with_option_names;
@@ -70,11 +72,20 @@ pub async fn scale(
     }
     let request = ScaleServiceRequest { request_id: new_request_id(), reference: reference.clone(), replicas };
     let reply = context.client.unary(request, Control::scale_service).await.map_err(with_option_names)?;
-    if let Some(before) = before {
+    if let Some(before) = &before {
         let scaled = ServiceSpec { mode: Mode::Replicated { replicas }, ..before.clone() };
-        second_writers::warn(&context.client, &before, &scaled).await;
+        second_writers::warn(&context.client, before, &scaled).await;
     }
-    converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Scale, flags)).await
+    converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Scale, flags)).await?;
+    // The merge after a restore, an import or an `apply` has had to wait for this start.
+    let has_started =
+        |spec: &ServiceSpec| replicas > 0 && !flags.wait.detach && spec.mode == Mode::Replicated { replicas: 0 };
+    if let Some(spec) = before.filter(has_started) {
+        for mount in spec.mounts.iter().filter(|mount| !mount.read_only && archive_at(&spec, &mount.target).is_some()) {
+            sent_files::report_kept_at_start(&context.client, &spec.name, &mount.target).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the name from the manager's reply, or the user's reference if the reply has none (from older managers, or if

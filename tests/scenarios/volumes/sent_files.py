@@ -577,5 +577,7 @@ def test_a_restore_without_a_task_says_where_the_next_one_sets_files_aside(proje
     assert restored.returncode == 0, restored.stderr
     cluster.goatctl("volume", "backup", volume, "--forget")
     expect(restored.stderr, "look in /data/.goat-kept")
-    cluster.goatctl("service", "scale", "app-db", "1", "--monitor", "0")
+    scaled = cluster.attempt("service", "scale", "app-db", "1", "--monitor", "0")
+    assert scaled.returncode == 0, scaled.stderr
+    expect(scaled.stderr, "app-db had changed /data/db")
     assert project.inside("db", "cat /data/db /data/.goat-kept/*/db") == "2own"

@@ -120,6 +120,19 @@ fn a_load_fails_if_no_task_can_write_the_volume() {
 }
 
 #[test]
+fn a_load_does_not_wait_for_a_sidecar_that_only_reads() {
+    let mut sidecar = restarting(RestartCondition::No, ServiceSpec { name: "shop-logs".into(), ..mounting("data", 1) });
+    sidecar.labels.insert(goat_core::model::docker_names::STACK_LABEL.into(), "shop".into());
+    sidecar.mounts[0].read_only = true;
+    let mut leader = running(mounting("data", 1));
+    let sidecar = leader.start(2, sidecar);
+    assert_eq!(leader.picture(sidecar), ["1 running w1"]);
+    request_load(&mut leader);
+    report(&mut leader, Ok(()));
+    assert_eq!(phase(&leader), TransferPhase::Copying);
+}
+
+#[test]
 fn a_load_waits_for_a_migration_unless_it_runs_there() {
     let mut migration =
         restarting(RestartCondition::No, ServiceSpec { name: "shop-migrate".into(), ..mounting("data", 1) });

@@ -140,6 +140,20 @@ fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
     print_stderr(&text.replace(char::is_control, "?"));
 }
 
+/// Warns about the files that the start of a service's first replica has set aside. Returns whether its list could be read.
+pub async fn report_kept_at_start(client: &Client, service: &str, target: &str) -> bool {
+    let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
+    let Some(task) = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task) else {
+        return false;
+    };
+    let Some(list) = List::fetch(client, service, target).await else { return false };
+    // Earlier tasks have set the others aside.
+    for (path, place) in list.kept.iter().filter(|(_, place)| place.iter().any(|part| *part == *task.id)) {
+        warn_about_kept(service, target, path, place);
+    }
+    true
+}
+
 /// Warns about the files of a restore or an import that those of the running revision have replaced.
 pub async fn report_displaced(client: &Client, volume: &str) {
     let services = client.list_services(None).await.map(|reply| reply.services).unwrap_or_default();
@@ -148,19 +162,12 @@ pub async fn report_displaced(client: &Client, volume: &str) {
     for spec in services.iter().filter_map(|service| spec_of(service.spec.as_ref()).ok()) {
         let has_seed = |target: &str| archive_at(&spec, target).is_some();
         for mount in spec.mounts.iter().filter(|mount| mount.source == volume && has_seed(&mount.target)) {
-            let request = GetTaskRequest { reference: format!("{}.1", spec.name), ..GetTaskRequest::default() };
-            let task = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task);
             // A task that has ended before the restore may still be found, but has merged nothing.
-            let task = task.filter(|_| spec.mode != Mode::Replicated { replicas: 0 });
-            let list = if task.is_some() { List::fetch(client, &spec.name, &mount.target).await } else { None };
-            let Some((task, list)) = task.zip(list) else {
+            let is_stopped = spec.mode == Mode::Replicated { replicas: 0 };
+            if !is_stopped && report_kept_at_start(client, &spec.name, &mount.target).await {
+                is_reported = true;
+            } else {
                 unread = Some(mount.target.clone());
-                continue;
-            };
-            is_reported = true;
-            // The others were set aside before the backup.
-            for (path, place) in list.kept.iter().filter(|(_, place)| place.iter().any(|part| *part == *task.id)) {
-                warn_about_kept(&spec.name, &mount.target, path, place);
             }
         }
     }
