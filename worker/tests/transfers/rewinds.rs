@@ -28,8 +28,13 @@ fn run_phase(node: &Node, phase: &str) -> String {
 
 fn run_order(node: &Node, phase: &str, is_confirmed: bool) -> String {
     let settings = Some(BackupSettings { method: "stop".into(), ..BackupSettings::default() });
-    let backup =
-        BackupOrder { environment: node.store_environment(), settings, is_confirmed, ..BackupOrder::default() };
+    let backup = BackupOrder {
+        environment: node.store_environment(),
+        settings,
+        is_confirmed,
+        expected_lives: vec![LifeId::ADOPTED.to_string()],
+        ..BackupOrder::default()
+    };
     let order = TransferOrder {
         id: ID.to_string(),
         phase: phase.into(),
@@ -106,4 +111,13 @@ fn neither_a_lost_attempt_nor_an_unusable_record_stops_backups() {
     back_up(&node);
     fs::remove_dir(record_path(&node)).expect("removed");
     back_up(&node);
+}
+
+#[test]
+fn a_volume_that_starts_empty_after_the_preparation_is_not_saved() {
+    let node = Scenario::new(Kind::Restore, true).target;
+    assert_eq!(run_phase(&node, "preparing"), "");
+    node.runtime.volumes.lock().get_mut("db").expect("it exists").life = Some(LifeId::from_bits(77));
+    assert_eq!(run_phase(&node, "copying"), empty_start_text("db"));
+    assert!(!node.dir.path().join("tags").exists());
 }

@@ -26,7 +26,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("AuditEntry", &["client", "address", "action", "target", "stack", "outcome", "detail"]),
     ("Backup", &["cluster_id", "id", "life", "method", "time"]),
     ("BackupList", &["backups"]),
-    ("BackupOrder", &["environment", "failed_transfers"]),
+    ("BackupOrder", &["environment", "expected_lives", "failed_transfers"]),
     ("CertificateInfo", &["name", "hosts", "issuer", "error"]),
     ("CheckLoginReply", &["problem"]),
     ("Client", &["name"]),
