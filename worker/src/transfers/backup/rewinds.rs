@@ -69,6 +69,13 @@ pub(super) async fn check_is_complete(job: &Job<'_>, name: &str, origin: &Origin
     if origin.is_confirmed { Ok(()) } else { Err(Error::permanent(empty_start_text(name))) }
 }
 
+/// Refuses a volume that has begun a life which the managers do not know yet, as after a restart of the node during the backup.
+pub(super) async fn check_life(job: &Job<'_>, name: &str, expected: &[String]) -> Result<(), Error> {
+    let found = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.life);
+    let is_other = !expected.is_empty() && found.is_some_and(|life| !expected.contains(&life.to_string()));
+    if is_other { Err(Error::permanent(empty_start_text(name))) } else { Ok(()) }
+}
+
 /// Begins a life, so that the present data displaces no earlier backup.
 async fn begin_life(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<(), Error> {
     // The record stays, so each backup ends here until the managers know the new life.

@@ -118,6 +118,21 @@ fn is_life_recorded(state: &State, row: &Transfer) -> bool {
     known.and_then(|known| known.life).is_some_and(|recorded| lives(state, row).any(|(_, life)| life == recorded))
 }
 
+/// Returns the lives that the node of a backup may have recorded for its volume; none if that is not known.
+fn expected_lives(state: &State, row: &Transfer) -> Vec<String> {
+    let Some(copy) = state.volumes().get(&row.volumes[0], row.node) else { return Vec::new() };
+    // A load may have failed before its node has recorded the life that the managers assume.
+    let is_assumed = state.transfers().any(|it| {
+        matches!(it.work, TransferWork::Load { .. })
+            && it.phase == TransferPhase::Failed
+            && it.new_life() == copy.life()
+    });
+    if is_assumed || state.format() < LIVES_FORMAT {
+        return Vec::new();
+    }
+    std::iter::once(copy.life()).chain(copy.former_life).map(|life| life.to_string()).collect()
+}
+
 fn directory_backup(state: &State, volume: &str) -> Option<v1::DirectoryBackup> {
     let known = state.backups_of(volume).filter(|known| known.settings.store.is_directory())?;
     let snapshot = known.last.as_ref()?.snapshot.clone();
@@ -224,6 +239,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 is_extra: row.is_extra || has_other_command,
                 has_other_command,
                 failed_transfers: failed_transfers(known),
+                expected_lives: expected_lives(&state, row),
                 known_until_ms: known.and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms),
             })
         }
