@@ -53,7 +53,7 @@ fn read_files(root: &Path) -> Files {
 
 pub struct Node {
     pub runtime: Arc<FakeRuntime>,
-    identity: Arc<Identity>,
+    pub identity: Arc<Identity>,
     pub dir: tempfile::TempDir,
 }
 

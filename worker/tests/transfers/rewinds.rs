@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use goat_core::model::LifeId;
 use goat_core::model::backup::empty_start_text;
+use goat_core::model::{ClusterId, LifeId, NodeId};
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{BackupOrder, BackupSettings, TransferOrder};
 use serde_json::json;
@@ -120,4 +120,19 @@ fn a_volume_that_starts_empty_after_the_preparation_is_not_saved() {
     node.runtime.volumes.lock().get_mut("db").expect("it exists").life = Some(LifeId::from_bits(77));
     assert_eq!(run_phase(&node, "copying"), empty_start_text("db"));
     assert!(!node.dir.path().join("tags").exists());
+}
+
+#[test]
+fn a_filled_copy_without_a_task_is_older_than_the_later_use_of_another() {
+    let scenario = Scenario::new(Kind::Restore, true);
+    let node = &scenario.target;
+    let cluster = ClusterId::from_bits(1);
+    node.identity.join(cluster).expect("it is in no cluster");
+    fill(&scenario);
+    for (token, error) in [(10, String::new()), (11, empty_start_text("db"))] {
+        let tags = [format!("cluster={cluster}"), format!("node={}", NodeId::from_bits(9)), format!("use={token}")];
+        let list = json!([{ "id": "other", "time": "2020-01-01T00:00:00Z", "tags": tags }]);
+        fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
+        assert_eq!(run_phase(node, "preparing"), error);
+    }
 }

@@ -127,6 +127,7 @@ impl Scenario {
     ) -> Result<(), String> {
         let orders = |work| TransferOrders {
             orders: vec![TransferOrder {
+                version: 10,
                 id: ID.to_string(),
                 phase: phase.into(),
                 volumes: self.volumes.iter().map(|name| (*name).to_owned()).collect(),
