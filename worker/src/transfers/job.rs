@@ -92,13 +92,13 @@ impl Machine {
 
     /// Lets the node report the life of the data that a volume has got, in case its row is given up, and gives the copy a new id.
     /// The transfer goes on without either.
-    pub async fn record_new_data(&self, name: &str, life: Option<LifeId>) {
+    pub async fn record_new_data(&self, order: &TransferOrder, name: &str, life: Option<LifeId>) {
         if let Some(life) = life
             && let Err(error) = self.volumes().set_life(name, life).await
         {
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }
-        if let Err(error) = self.renew_copy(name).await {
+        if let Err(error) = self.renew_copy(name, order.version).await {
             warn!(volume = name, error = error.text, "the id of a copy could not be recorded on its node");
         }
     }
@@ -115,9 +115,18 @@ impl Machine {
         }
     }
 
-    async fn renew_copy(&self, name: &str) -> Result<(), Error> {
+    async fn renew_copy(&self, name: &str, version: u64) -> Result<(), Error> {
         let Some(volume) = self.volumes().find_volume(name).await? else { return Ok(()) };
-        blocking(move || Ok(volume.renew_copy()?)).await
+        let cluster = self.identity.cluster_id();
+        let node = self.identity.node_id();
+        blocking(move || {
+            volume.renew_copy()?;
+            if let Some(cluster) = cluster.filter(|_| version > 0) {
+                volume.set_first_use(cluster, node, version)?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Returns the id of this node's cluster.

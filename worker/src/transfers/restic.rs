@@ -8,7 +8,7 @@
 //! | `transfer=ID` | the transfer that has made it |
 //! | `node=ID` | the node whose copy it has |
 //! | `copy=ID`, `count=N`, `replaces=ID` | the id of that copy, the number of this backup of it, and its former ids |
-//! | `use=N` | the fencing token of the last task that had used that copy |
+//! | `use=N` | the fencing token of the last task that had used that copy, or the version of a later transfer that had filled it |
 //! | `at=MS` | the start of that transfer by the replicated clock, which orders the backups |
 //! | `extra` | a user has made it by hand |
 //! | `other-command` | a dump by hand, with another command than the stored one |

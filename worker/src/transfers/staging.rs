@@ -153,7 +153,7 @@ impl Staged {
             // An earlier attempt has exchanged them. It is too late for the checks: a refusal would not bring the old files back.
             find_exchanged(job.machine, &mark).await?
         };
-        job.machine.record_new_data(name, mark.life).await;
+        job.machine.record_new_data(order, name, mark.life).await;
         // Tasks must not start before the exchange is on the disk, so this error is no reason to give up.
         let sync = move || Tree::open(&dir).and_then(|tree| tree.sync());
         blocking(move || sync().map_err(|error| Error::passing(error.to_string()))).await?;

@@ -3,7 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `goat-copy.json` | the id of this copy and the number of its backups, which show that the disk has gone back |
-//! | `goat-first-use.json` | like `goat-use.json`, for the first task since a transfer has filled the volume |
+//! | `goat-first-use.json` | like `goat-use.json`, for the last transfer that has filled the volume, or else for its first task |
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
@@ -80,14 +80,14 @@ impl LocalVolume {
         durable::read(&self.copy_path()?).ok().flatten()
     }
 
-    /// Returns the fencing token of the first task of a cluster since the volume was created or filled.
+    /// Returns the version at which a cluster has filled the volume, or else the fencing token of its first task.
     pub(crate) fn first_use(&self, cluster: &str) -> Option<u64> {
         self.token_in(FIRST_USE_FILE, cluster)
     }
 
-    /// Returns the fencing token of the last task of a cluster.
+    /// Returns the fencing token of the last task of a cluster, or the version of a later transfer.
     pub(crate) fn last_use(&self, cluster: &str) -> Option<u64> {
-        self.token_in(USE_FILE, cluster)
+        self.token_in(USE_FILE, cluster).max(self.first_use(cluster))
     }
 
     fn token_in(&self, file: &str, cluster: &str) -> Option<u64> {
@@ -104,6 +104,13 @@ impl LocalVolume {
             return None;
         }
         Some(record)
+    }
+
+    /// Records the transfer that has filled the copy as its first use.
+    pub(crate) fn set_first_use(&self, cluster: ClusterId, node: NodeId, version: u64) -> Result<(), Error> {
+        let Some(dir) = &self.dir else { return Ok(()) };
+        let record = UseRecord { cluster, node, fencing_token: version };
+        durable::write(&dir.with_file_name(FIRST_USE_FILE), &record).map_err(|error| Error::agent(error.to_string()))
     }
 
     /// Gives the copy a new id, or none if the disk is full.

@@ -13,20 +13,25 @@ use crate::transfers::restic::snapshot::{Origin, Snapshot, copy_tags, use_tag};
 
 /// Counts an attempt at a backup, and returns all its tags.
 pub(super) async fn count_backup(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<String, Error> {
-    let volume = job.machine.volumes().find_volume(name).await?;
+    let Some(volume) = job.machine.volumes().find_volume(name).await? else { return Ok(origin.tags()) };
     let mut tags = vec![origin.tags()];
-    tags.extend(volume.as_ref().and_then(|volume| volume.last_use(&origin.cluster)).map(use_tag));
-    if let Some(copy) = blocking(move || Ok(volume.and_then(|volume| volume.count_backup()))).await? {
-        tags.extend(copy_tags(&copy.id, copy.backups, &copy.former_ids));
-    }
-    Ok(tags.join(","))
+    let cluster = origin.cluster.clone();
+    blocking(move || {
+        tags.extend(volume.last_use(&cluster).map(use_tag));
+        if let Some(copy) = volume.count_backup() {
+            tags.extend(copy_tags(&copy.id, copy.backups, &copy.former_ids));
+        }
+        Ok(tags.join(","))
+    })
+    .await
 }
 
 /// Gives a new life to a copy that is older than one of its backups, and refuses to save it without a user's word.
 pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlier: &[Snapshot]) -> Result<(), Error> {
     let volumes = job.machine.volumes();
     let Some(volume) = volumes.find_volume(name).await? else { return Ok(()) };
-    let copy = volume.copy_record();
+    let cluster = origin.cluster.clone();
+    let (copy, first_use) = blocking(move || Ok((volume.copy_record(), volume.first_use(&cluster)))).await?;
     // A rehearsal in another cluster may run on a clone of this disk.
     let own: Vec<&Snapshot> = earlier.iter().filter(|it| it.is_continued_by(origin)).collect();
     // A confirmation also holds if the node could record nothing.
@@ -34,7 +39,7 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
     let id = copy.as_ref().map_or("", |copy| copy.id.as_str());
-    let later = backup_of_later_copy(&own, volume.first_use(&origin.cluster), id, origin.node);
+    let later = backup_of_later_copy(&own, first_use, id, origin.node);
     let Some(newer) = ahead.or(later) else {
         return Ok(());
     };
@@ -42,8 +47,8 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     begin_life(job, name, origin).await
 }
 
-/// Returns the newest backup if it is of another node's copy, and no transfer has filled this one since. The first task after such
-/// a transfer would be later than all that the other copy has had. A reinstalled worker is another node with the same copy.
+/// Returns the newest backup if it is of another node's copy, and no transfer has filled this one since. Such a transfer
+/// would be later than all tasks that the other copy has had. A reinstalled worker is another node with the same copy.
 fn backup_of_later_copy<'a>(
     own: &[&'a Snapshot],
     first_use: Option<u64>,

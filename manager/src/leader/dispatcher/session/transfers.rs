@@ -64,6 +64,9 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
     let orders: Vec<_> = rows.iter().map(|row| order(group, node, row)).collect();
     if sent.as_ref() != Some(&orders) {
         *sent = Some(orders.clone());
+        // A new version alone is no reason to send the orders again.
+        let version = group.view().read().newest_version().0;
+        let orders = orders.into_iter().map(|order| v1::TransferOrder { version, ..order }).collect();
         session.send(manager_message::Message::Transfers(v1::TransferOrders { orders })).await?;
     }
     Ok(())
