@@ -203,17 +203,24 @@ pub struct TransferProgress {
     /// A step that was left out of a transfer that has succeeded.
     #[serde(default, skip_serializing_if = "is_default")]
     pub warning: String,
+    /// Whether the store has lost the new backup, or a part of it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_lost: bool,
 }
 
 impl TransferProgress {
     /// Returns the parts that formats before [`LIVES_FORMAT`](crate::codec::LIVES_FORMAT) can hold.
     #[must_use]
     pub fn without_results(self) -> Self {
-        Self { life: None, output: String::new(), earlier_bytes: 0, warning: String::new(), ..self }
+        Self { life: None, output: String::new(), earlier_bytes: 0, warning: String::new(), is_lost: false, ..self }
     }
 
     pub fn has_results(&self) -> bool {
-        self.life.is_some() || !self.output.is_empty() || self.earlier_bytes > 0 || !self.warning.is_empty()
+        self.life.is_some()
+            || !self.output.is_empty()
+            || self.earlier_bytes > 0
+            || !self.warning.is_empty()
+            || self.is_lost
     }
 }
 

@@ -18,7 +18,7 @@ pub const DUMP_METHOD: &str = "dump";
 convert_fields!(BackupStore = v1::BackupStore { same: repository, password_secret, credentials_secret; });
 
 convert_fields! {
-    TransferProgress = v1::TransferProgress { same: done_bytes, total_bytes, earlier_bytes; }
+    TransferProgress = v1::TransferProgress { same: done_bytes, total_bytes, earlier_bytes, is_lost; }
     read(wire) {
         note: limited(wire.note),
         snapshot: limited(wire.snapshot),
