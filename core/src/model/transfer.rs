@@ -18,7 +18,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::backup::{BackupMethod, BackupSettings, BackupStore};
+use super::backup::{BackupMethod, BackupSettings, BackupStore, VolumeBackups};
 use super::id::{LifeId, NodeId, TaskId, TransferId};
 use super::volume::MAX_PER_SERVICE;
 use crate::codec::is_default;
@@ -132,6 +132,9 @@ pub struct Transfer {
     /// Whether no copy of the volume was in use at the start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub creates_volume: bool,
+    /// Of a backup in its last phase: the row from before it, which returns if the store has lost the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_backups: Option<Box<VolumeBackups>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

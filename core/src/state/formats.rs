@@ -109,6 +109,7 @@ impl Versioned for Transfer {
             || self.is_confirmed
             || self.is_extra
             || self.creates_volume
+            || self.earlier_backups.is_some()
             || !self.live_homes.is_empty()
             || self.progress.has_results();
         if has_later_field { LIVES_FORMAT } else { self.work.format() }

@@ -12,11 +12,8 @@ use std::collections::BTreeSet;
 use jiff::civil::Date;
 
 use crate::model::LifeId;
-use crate::model::backup::{Retention, empty_start_text};
+use crate::model::backup::{Retention, empty_start_text, is_far_smaller};
 use crate::model::text::size;
-
-/// A backup is small if this many of it would not reach the last good one.
-const SMALL_PARTS: u64 = 4;
 
 /// A backup in a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +88,7 @@ impl Catalogue {
         for other in self.0.iter().filter(|other| other.is_in_series_of(backup)) {
             let measure = &mut good[usize::from(other.is_dump)];
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
-                (Some(own), Some(earlier)) => own.saturating_mul(SMALL_PARTS) < earlier,
+                (Some(own), Some(earlier)) => is_far_smaller(own, earlier),
                 _ => false,
             };
             larger = if other.is_confirmed {

@@ -263,6 +263,12 @@ impl<'a> Job<'a> {
         });
     }
 
+    /// Reports that the store lacks data of the new backup, and returns the error.
+    pub fn report_loss(&self, text: impl Into<String>) -> Error {
+        self.set_progress(|progress| progress.is_lost = true);
+        Error::permanent(text)
+    }
+
     /// Adds a warning, unless an earlier attempt has added it.
     pub fn warn(&self, text: &str) {
         self.set_progress(|progress| progress.warning = with_warning(&progress.warning, text));

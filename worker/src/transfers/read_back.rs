@@ -50,7 +50,7 @@ pub(super) async fn check_index(job: &Job<'_>, restic: &Restic<'_>, snapshot: &s
     };
     match is_indexed {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Error::permanent(
+        Ok(false) => Err(job.report_loss(
             "the store has lost a part of its index, so the new backup cannot be restored; run `restic -r STORE rebuild-index`, \
              and repeat the backup",
         )),

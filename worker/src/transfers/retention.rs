@@ -30,7 +30,7 @@ pub(super) async fn run(
     // The agent that has made the backup may have been of an earlier version.
     let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).map(Snapshot::stored) else {
         if !job.progress().snapshot.is_empty() {
-            return Err(Error::permanent("the new backup is no longer in the store; repeat it"));
+            return Err(job.report_loss("the new backup is no longer in the store; repeat it"));
         }
         postpone(job, "the new backup was not found in the store");
         return Ok(());

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
     BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, FormerStore, KEPT_INCOMPLETE_BACKUPS,
-    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, shrunk_text,
+    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, is_far_smaller, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
-use crate::model::transfer::{Transfer, TransferProgress, TransferWork};
+use crate::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
 use crate::model::volume::{MAX_PER_SERVICE, may_be_named};
 use crate::model::{FileKind, LifeId, Version, Volume};
@@ -168,38 +168,45 @@ fn is_other_dump(state: &State, row: &VolumeBackups, settings: &BackupSettings) 
 }
 
 /// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
-pub(in crate::state) fn record_success(
+/// Returns [`Transfer::earlier_backups`].
+pub(super) fn record_success(
     apply: &mut Apply<'_>,
-    volume: &str,
+    transfer: &Transfer,
     settings: &BackupSettings,
-    last: CompletedBackup,
-) {
+) -> Option<VolumeBackups> {
+    let volume = transfer.volumes[0].as_str();
     let has_lasting_settings = apply.state.backups_of(volume).is_some_and(|row| row.settings.are_lasting());
     if !settings.are_lasting() && !has_lasting_settings {
         // In a full table the backup has no record, and exists all the same.
         let _ = set_backups(apply, volume, Some(settings));
     }
-    if let Some(row) = row_of_store(apply, volume, settings) {
-        let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
-        let is_dump = matches!(settings.method, BackupMethod::Dump { .. }) && apply.state.format() >= LIVES_FORMAT;
-        // The schedule and a restore still use the stored secrets, which this backup has not tried.
-        let has_other_secrets =
-            apply.state.format() >= LIVES_FORMAT && row.settings.store.secrets().ne(settings.store.secrets());
-        let failure = row.failure.clone().filter(|_| has_other_secrets || is_other_dump(apply.state, &row, settings));
-        let dump_targets = if is_dump { targets_of(apply.state, volume) } else { row.dump_targets.clone() };
-        put(
-            apply,
-            VolumeBackups {
-                last: Some(last),
-                failure,
-                life,
-                dump_targets,
-                saved_copy: saved_copy(apply, volume),
-                former_store: None,
-                ..row
-            },
-        );
+    let before = row_of_store(apply, volume, settings)?;
+    let has_lives = apply.state.format() >= LIVES_FORMAT;
+    let life = apply.state.only_copy(volume).ok().and_then(|copy| copy.life);
+    let mut row = VolumeBackups { life, saved_copy: saved_copy(apply, volume), former_store: None, ..before.clone() };
+    let is_other = is_other_dump(apply.state, &before, settings);
+    // The schedule and a restore still use the stored secrets, which this backup has not tried.
+    let has_other_secrets = has_lives && before.settings.store.secrets().ne(settings.store.secrets());
+    if !has_other_secrets && !is_other {
+        row.failure = None;
     }
+    if has_lives && matches!(settings.method, BackupMethod::Dump { .. }) {
+        row.dump_targets = targets_of(apply.state, volume);
+    }
+    if is_other && before.last.is_some() && before.life == life {
+        // It may have only a part of the data, so it stands for no earlier backup or copy.
+        row.saved_copy = before.saved_copy.map(|saved| SavedCopy { at_ms: apply.now_ms, ..saved });
+    } else {
+        let TransferProgress { snapshot, total_bytes: size_bytes, output, .. } = transfer.progress.clone();
+        // The warning about a small backup stays until the worker has compared this one.
+        let good_bytes = before.last.as_ref().map_or(0, |last| last.earlier_bytes);
+        let is_small = !transfer.is_confirmed && is_far_smaller(size_bytes, good_bytes);
+        let earlier_bytes = if is_small { good_bytes } else { 0 };
+        row.last =
+            Some(CompletedBackup { snapshot, at_ms: transfer.phase_since_ms, size_bytes, earlier_bytes, output });
+    }
+    put(apply, row);
+    has_lives.then_some(before)
 }
 
 fn saved_copy(apply: &Apply<'_>, volume: &str) -> Option<SavedCopy> {
@@ -216,16 +223,28 @@ fn targets_of(state: &State, name: &str) -> Vec<String> {
     targets.into_iter().take(MAX_PER_SERVICE).cloned().collect()
 }
 
-/// Records what the worker has learned about a saved backup from the store: its final id, and whether it is far smaller.
-pub(in crate::state) fn record_review(
-    apply: &mut Apply<'_>,
-    volume: &str,
-    settings: &BackupSettings,
-    review: &TransferProgress,
-) {
-    let TransferProgress { snapshot, total_bytes, earlier_bytes, .. } = review.clone();
+/// Records what the worker has learned about a saved backup from the store: its final id, and whether it is lost or far smaller.
+pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
+    let TransferWork::Backup(settings) = &transfer.work else { return };
+    let volume = transfer.volumes[0].as_str();
+    let TransferProgress { snapshot, total_bytes, earlier_bytes, is_lost, .. } = transfer.progress.clone();
+    if is_lost {
+        if let Some(row) = row_of_store(apply, volume, settings)
+            && let Some(earlier) = transfer.earlier_backups.as_deref()
+        {
+            let VolumeBackups { last, life, saved_copy, former_store, .. } = earlier.clone();
+            put(apply, VolumeBackups { last, life, saved_copy, former_store, ..row });
+        }
+        return record_incomplete(apply, transfer);
+    }
+    // The worker may not have compared it yet.
+    if transfer.phase == TransferPhase::Failed && earlier_bytes == 0 {
+        return;
+    }
+    // After a dump with another command, the last backup is an earlier one.
     if let Some(mut row) = row_of_store(apply, volume, settings)
-        && let Some(last) = row.last.as_mut().filter(|_| !snapshot.is_empty())
+        && let Some(last) =
+            row.last.as_mut().filter(|last| !snapshot.is_empty() && last.at_ms >= transfer.started_at_ms)
     {
         last.snapshot = snapshot;
         last.earlier_bytes = earlier_bytes;
@@ -255,7 +274,7 @@ pub(in crate::state) fn record_failure(apply: &mut Apply<'_>, volume: &str, sett
     notices::notify(apply, NoticeKind::BackupFailed, volume, format!("the backup of {volume} has failed: {error}"));
 }
 
-/// Records a transfer that has failed or was cancelled while it copied, if it is a backup.
+/// Records a backup that has failed or was cancelled while it copied, or that the store has lost.
 pub(super) fn record_incomplete(apply: &mut Apply<'_>, transfer: &Transfer) {
     if let TransferWork::Backup(settings) = &transfer.work
         && apply.state.format() >= LIVES_FORMAT
