@@ -25,6 +25,7 @@ mod messages;
 pub(super) mod process;
 pub(super) mod snapshot;
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -234,9 +235,9 @@ impl<'a> Restic<'a> {
         self.run(&["--no-lock", "cat", "config"], limit).await.map(drop)
     }
 
-    /// Returns after `limit` in which `progress` was not notified, and the store has not answered a second restic.
-    pub async fn wait_for_silence(&self, limit: Duration, progress: &Notify) {
-        deadline::wait_for_silence(limit, progress, move || async move { self.read_config(limit).await.is_ok() }).await;
+    /// Asks the store with a second restic while `progress` is not notified, and notifies `answers`.
+    pub async fn keep_probing(&self, limit: Duration, progress: &Notify, answers: &Notify) -> Infallible {
+        deadline::keep_probing(progress, answers, move || async move { self.read_config(limit).await.is_ok() }).await
     }
 
     async fn read_version(&self) -> Result<String, Error> {

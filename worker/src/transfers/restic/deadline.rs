@@ -4,6 +4,7 @@
 //! which come from temporary files. An upload to S3 shows only in the bytes that it writes. Those include silent repetitions, so they
 //! count only up to the size of the temporary files.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -29,6 +30,8 @@ pub(super) struct Deadline {
     limit: Duration,
     progress_at: Instant,
     traffic_at: Instant,
+    /// `None` unless the store is probed. Traffic does not prove that it is there: restic also reads the files that it uploads again.
+    answer_at: Option<Instant>,
     /// `None` before the first sample, so that the files which restic reads at its start do not count.
     last: Option<Sample>,
     /// The written bytes that may still count as traffic.
@@ -61,13 +64,12 @@ impl Sample {
     }
 }
 
-/// Returns after `limit` without progress and without a successful probe. Traffic does not prove that a store is there, since restic
-/// also reads its files for the uploads that it repeats.
-pub(super) async fn wait_for_silence<F: Future<Output = bool>>(
-    limit: Duration,
+/// Probes a store while there is no progress, and notifies `answers` of each success.
+pub(super) async fn keep_probing<F: Future<Output = bool>>(
     progress: &Notify,
+    answers: &Notify,
     probe: impl Fn() -> F,
-) {
+) -> Infallible {
     loop {
         let answer = async {
             sleep(PROBE_INTERVAL).await;
@@ -78,19 +80,27 @@ pub(super) async fn wait_for_silence<F: Future<Output = bool>>(
         tokio::select! {
             biased;
             () = progress.notified() => {}
-            () = answer => {}
-            () = sleep(limit) => return,
+            () = answer => answers.notify_one(),
         }
     }
 }
 
 impl Deadline {
-    pub const fn new(limit: Duration, now: Instant) -> Self {
-        Self { limit, progress_at: now, traffic_at: now, last: None, unsent_bytes: 0, has_retried: false }
+    pub fn new(limit: Duration, is_probed: bool, now: Instant) -> Self {
+        let answer_at = is_probed.then_some(now);
+        Self { limit, progress_at: now, traffic_at: now, answer_at, last: None, unsent_bytes: 0, has_retried: false }
     }
 
     pub fn at(&self) -> Instant {
-        (self.traffic_at + self.limit).min(self.progress_at + self.limit * MAX_STRETCH)
+        self.silent_at().min(self.progress_at + self.limit * MAX_STRETCH)
+    }
+
+    fn silent_at(&self) -> Instant {
+        self.answer_at.map_or(self.traffic_at, |at| at.min(self.traffic_at)) + self.limit
+    }
+
+    pub const fn add_answer(&mut self, now: Instant) {
+        self.answer_at = Some(now);
     }
 
     pub fn add_errors(&mut self, lines: &[u8]) {
@@ -113,7 +123,7 @@ impl Deadline {
 
     /// Says what is wrong with the store once the time has ended.
     pub fn problem(&self) -> String {
-        if self.at() < self.traffic_at + self.limit {
+        if self.at() < self.silent_at() {
             format!("is too slow: restic has reported no progress for {} s", (self.limit * MAX_STRETCH).as_secs())
         } else {
             format!("{SILENT} {} s", self.limit.as_secs())
@@ -134,7 +144,7 @@ mod tests {
 
     fn end_of_samples(errors: &str, sample: impl Fn(u64) -> Sample) -> String {
         let start = Instant::now();
-        let mut deadline = Deadline::new(Duration::from_secs(120), start);
+        let mut deadline = Deadline::new(Duration::from_secs(120), false, start);
         deadline.add_errors(errors.as_bytes());
         let mut elapsed = SAMPLE_INTERVAL;
         while start + elapsed < deadline.at() {
@@ -150,7 +160,7 @@ mod tests {
         assert_eq!(end_of("", |seconds| 1_000_000 + seconds * 1_000), "120: has not answered for 120 s");
     }
 
-    /// Returns the second at which a store is given up, if that is within an hour. It answers only before `dies_at_s`.
+    /// Returns the second at which a store with traffic is silent, if that is within an hour. It answers only before `dies_at_s`.
     async fn silence_at(probe_s: u64, dies_at_s: u64, progress_until_s: u64) -> Option<u64> {
         let clock = tokio::sync::watch::Sender::new(0_u64);
         let progress = Notify::new();
@@ -158,13 +168,22 @@ mod tests {
             let end_s = *clock.borrow() + probe_s;
             clock.subscribe().wait_for(|second| *second >= end_s).await.is_ok() && end_s < dies_at_s
         };
-        let mut silence = std::pin::pin!(wait_for_silence(Duration::from_secs(120), &progress, probe));
+        let answers = Notify::new();
+        let mut probing = std::pin::pin!(keep_probing(&progress, &answers, probe));
+        let renewed = || Deadline::new(Duration::from_secs(120), true, Instant::now());
+        let mut deadline = renewed();
         for second in 0..3_600 {
             clock.send_replace(second);
             if second <= progress_until_s {
                 progress.notify_one();
+                deadline = renewed();
             }
-            if silence.as_mut().now_or_never().is_some() {
+            assert!(probing.as_mut().now_or_never().is_none());
+            if answers.notified().now_or_never().is_some() {
+                deadline.add_answer(Instant::now());
+            }
+            deadline.add_sample(Sample { bytes_read: second << 20, ..Sample::default() }, Instant::now());
+            if deadline.silent_at() <= Instant::now() {
                 return Some(second);
             }
             tokio::time::advance(Duration::from_secs(1)).await;

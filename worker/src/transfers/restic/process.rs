@@ -6,12 +6,13 @@
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
 use super::damage::{DamageKind, DamageReport};
@@ -121,20 +122,31 @@ impl Process {
 
     /// Reads the output until its end. `read` gets each line, and returns whether it shows progress, which renews the time limit.
     /// Traffic stretches the limit: see [`Deadline`]. May be dropped and called again.
-    pub async fn follow(&mut self, limit: Duration, mut read: impl FnMut(&str) -> bool) -> Result<(), Error> {
+    pub async fn follow(&mut self, limit: Duration, read: impl FnMut(&str) -> bool) -> Result<(), Error> {
+        self.follow_probed(limit, None, read).await
+    }
+
+    /// Like [`Self::follow`]. With `answers`, traffic stretches the limit only while that is notified.
+    pub async fn follow_probed(
+        &mut self,
+        limit: Duration,
+        answers: Option<&Notify>,
+        mut read: impl FnMut(&str) -> bool,
+    ) -> Result<(), Error> {
         let repository = self.repository().to_owned();
         let child = self.child.as_mut().expect("only `drop` takes it");
         let id = child.id();
         let mut lines = BufReader::new(child.stdout.as_mut().expect("it is piped")).lines();
         let stderr = child.stderr.as_mut().expect("it is piped");
         let mut buffer = [0; 4_096];
-        let mut deadline = Deadline::new(limit, Instant::now());
+        let mut deadline = Deadline::new(limit, answers.is_some(), Instant::now());
         let mut sample_at = Instant::now() + SAMPLE_INTERVAL;
         let mut is_open = [true; 2];
         while is_open.contains(&true) {
+            let answer = OptionFuture::from(answers.map(Notify::notified));
             tokio::select! {
                 line = lines.next_line(), if is_open[0] => match line? {
-                    Some(line) if read(&line) => deadline = Deadline::new(limit, Instant::now()),
+                    Some(line) if read(&line) => deadline = Deadline::new(limit, answers.is_some(), Instant::now()),
                     line => is_open[0] = line.is_some(),
                 },
                 bytes = stderr.read(&mut buffer), if is_open[1] => {
@@ -145,6 +157,7 @@ impl Process {
                     self.damage.add(&buffer[..bytes]);
                     is_open[1] = bytes > 0;
                 }
+                Some(()) = answer => deadline.add_answer(Instant::now()),
                 () = sleep_until(sample_at) => {
                     sample_at = Instant::now() + SAMPLE_INTERVAL;
                     if let Some(sample) = id.and_then(Sample::of) {
@@ -182,13 +195,6 @@ impl Process {
             None if !has_compared => ended.map(|()| None),
             report => Ok(report),
         }
-    }
-
-    /// Returns the error about a store that has not answered, with restic's reports.
-    pub fn silence_error(&self, limit: Duration) -> Error {
-        let store = self.repository();
-        let text = format!("the store {store} {SILENT} {} s. {}", limit.as_secs(), self.errors.text());
-        Error::permanent(text.trim_end())
     }
 
     /// Whether a backup has failed over an earlier one.
