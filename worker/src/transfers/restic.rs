@@ -52,6 +52,8 @@ const PROBE_DELAY: Duration = Duration::from_secs(3);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for the steps that report no progress.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+/// Time without progress after which a read-back is given up. Newer versions of restic repeat a download that hangs before that.
+const READ_BACK_STALL: Duration = Duration::from_secs(600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of backups whose size is computed, of those for which the store has none. Each takes a call of restic.
 const MEASURED_BACKUPS: usize = 3;
@@ -100,6 +102,12 @@ pub(crate) fn check_version(output: &str) -> Result<(), String> {
 /// Whether an error of `restic stats` names a directory or data that the index lacks.
 fn is_unindexed(text: &str) -> bool {
     text.contains("not found in repository") || text.contains("> not found")
+}
+
+/// Stores a line of `restic check` without its elapsed time. Returns whether it shows progress.
+fn update_status(status: &mut String, line: &str) -> bool {
+    let new = line.split_once(']').map_or(line, |(_, counts)| counts).trim();
+    !new.is_empty() && std::mem::replace(status, new.to_owned()) != new
 }
 
 /// Adds the remedy to the error of a command that has read all backups.
@@ -364,7 +372,8 @@ impl<'a> Restic<'a> {
     pub async fn damaged_pack(&self) -> Result<Option<String>, Error> {
         let part = format!("--read-data-subset={}M", READ_BACK_BYTES >> 20);
         let mut process = self.start(&["--no-lock", "check", &part], Path::new("/"))?;
-        let ended = process.follow(LONG_TIMEOUT, |_| false).await;
+        let mut status = String::new();
+        let ended = process.follow(READ_BACK_STALL, |line| update_status(&mut status, line)).await;
         match process.damaged_pack() {
             None => ended.map(|()| None).map_err(with_remedy),
             found => Ok(found),
@@ -415,6 +424,13 @@ mod tests {
         for version in ["0.14.0", "0.18.1-dev", "1.0.0", "unknown"] {
             assert_eq!(verdict(version), Ok(()), "{version}");
         }
+    }
+
+    #[test]
+    fn the_elapsed_time_of_a_check_is_no_progress() {
+        let mut status = String::new();
+        let lines = ["[0:01] 0.00%  0 / 2 packs", "", "[0:02] 0.00%  0 / 2 packs", "[0:03] 50.00%  1 / 2 packs"];
+        assert_eq!(lines.map(|line| update_status(&mut status, line)), [true, false, false, true]);
     }
 
     #[test]
