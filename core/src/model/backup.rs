@@ -15,6 +15,8 @@ pub const MAX_BACKUP_SETTINGS: usize = 1_000;
 pub const KEPT_INCOMPLETE_BACKUPS: usize = 64;
 /// Time after its due time at which a backup counts as late.
 pub const LATE_AFTER_MS: u64 = 3_600_000;
+/// A backup is small if this many of it would not reach the last good one.
+const SMALL_PARTS: u64 = 4;
 
 /// A repository of restic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -238,6 +240,11 @@ pub fn empty_start_text(volume: &str) -> String {
          stopped, and confirm; otherwise replace the present data with `goatctl volume restore {volume} --force`, or keep it with \
          `goatctl volume backup {volume} --confirm`"
     )
+}
+
+/// Whether a backup is small next to the last good one.
+pub const fn is_far_smaller(size_bytes: u64, good_bytes: u64) -> bool {
+    size_bytes.saturating_mul(SMALL_PARTS) < good_bytes
 }
 
 /// Returns the warning about a backup that is far smaller than the last good one.

@@ -449,7 +449,11 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if let Some(warning) = unclean_stop(state, row).filter(|_| state.format() >= LIVES_FORMAT) {
         progress.warning = with_warning(&progress.warning, &warning);
     }
+    // A failure has no progress, so the findings about a backup are recorded first.
+    let has_findings =
+        (progress.is_lost && !row.progress.is_lost) || progress.earlier_bytes > row.progress.earlier_bytes;
     match result {
+        Some(Err(_)) if has_findings => Some(TransferChange::Report { id, phase, progress }),
         Some(Err(error)) => Some(TransferChange::Fail { id, phase, error }),
         Some(Ok(())) if blocker(state, row).is_none() => match check_next_phase(state, row) {
             Ok(()) => Some(TransferChange::Complete { id, phase, progress }),

@@ -53,6 +53,9 @@ pub(super) async fn run(
         // Managers that know no lives cannot pass on a confirmation, so none is needed.
         is_confirmed: backup.is_confirmed || life.is_none(),
     };
+    if phase == TransferPhase::Copying {
+        rewinds::check_life(job, name, &backup.expected_lives).await?;
+    }
     let tags = || rewinds::count_backup(job, name, &origin);
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
@@ -76,7 +79,7 @@ pub(super) async fn run(
         (TransferPhase::Copying, BackupMethod::Pause) => save_paused(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
             let tags = tags().await?;
-            save_dump(job, restic.start_backup(name, &tags, None, true)?, order).await
+            save_dump(job, restic.start_backup(name, &tags, None, true)?, order, backup, name).await
         }
         _ => {
             // Another program may have removed the lock, and pruned the new data.
@@ -202,7 +205,7 @@ async fn check_store(job: &Job<'_>, restic: &Restic<'_>, uses_cache: bool) -> Re
     match restic.lost_pack(uses_cache).await {
         Ok(None) => {}
         Ok(Some(report)) => {
-            return Err(Error::permanent(format!(
+            return Err(job.report_loss(format!(
                 "the store has lost a file ({report}), so a new backup could not be restored; run `restic -r STORE rebuild-index`, \
                  and repeat the backup; `restic check` names the damaged ones"
             )));
@@ -226,7 +229,13 @@ async fn sync_mapped_files(job: &Job<'_>, name: &str) -> Result<(), Error> {
 }
 
 /// Reports restic's progress until its end.
-async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration, on_progress: impl Fn()) -> Result<(), Error> {
+async fn follow(
+    job: &Job<'_>,
+    restic: &mut Process,
+    stall: Duration,
+    answers: Option<&Notify>,
+    on_progress: impl Fn(),
+) -> Result<(), Error> {
     let mut last = BackupStatus::default();
     job.set_progress(|progress| progress.snapshot.clear());
     let read = |line: &str| {
@@ -237,15 +246,16 @@ async fn follow(job: &Job<'_>, restic: &mut Process, stall: Duration, on_progres
         job.set_progress(|progress| progress.snapshot.clone_from(&last.snapshot_id));
         true
     };
-    restic.follow(stall, read).await
+    restic.follow_probed(stall, answers, read).await
 }
 
 /// Like [`follow`], while tasks are stopped or paused. They wait for a slow store only as long as it answers.
 async fn follow_files(job: &Job<'_>, restic: &Restic<'_>, process: &mut Process) -> Result<(), Error> {
     let progress = Notify::new();
+    let answers = Notify::new();
     tokio::select! {
-        saved = follow(job, process, HOLD_STALL, || progress.notify_one()) => saved,
-        () = restic.wait_for_silence(HOLD_STALL, &progress) => Err(process.silence_error(HOLD_STALL)),
+        saved = follow(job, process, HOLD_STALL, Some(&answers), || progress.notify_one()) => saved,
+        never = restic.keep_probing(HOLD_STALL, &progress, &answers) => match never {},
     }
 }
 
@@ -297,14 +307,22 @@ async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) ->
 }
 
 /// restic sees the end of its input only after the command has succeeded.
-async fn save_dump(job: &Job<'_>, mut restic: Process, order: &TransferOrder) -> Result<(), Error> {
+async fn save_dump(
+    job: &Job<'_>,
+    mut restic: Process,
+    order: &TransferOrder,
+    backup: &BackupOrder,
+    name: &str,
+) -> Result<(), Error> {
     let mut input = restic.input()?;
     let spool = Spool::new(job.machine.identity.root())?;
     tokio::select! {
         dumped = try_join(dump::run(job, order, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
-        saved = follow(job, &mut restic, DUMP_STALL, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
+        saved = follow(job, &mut restic, DUMP_STALL, None, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
+    // The task may have started only after the first check.
+    rewinds::check_life(job, name, &backup.expected_lives).await?;
     drop(input);
     restic.close_input();
-    follow(job, &mut restic, DUMP_STALL, || ()).await
+    follow(job, &mut restic, DUMP_STALL, None, || ()).await
 }

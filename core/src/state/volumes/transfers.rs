@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{CompletedBackup, VolumeBackups, empty_start_text};
+use crate::model::backup::{VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
 use crate::model::transfer::{
     BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
@@ -106,6 +106,7 @@ fn start(
         is_confirmed,
         is_extra: is_backup_by_hand && apply.state.format() >= LIVES_FORMAT,
         live_homes: live_homes(apply.state, &volumes[0], node, work),
+        earlier_backups: None,
         creates_volume: apply.state.format() >= LIVES_FORMAT
             && apply.state.volumes.nodes_with(&volumes[0]).next().is_none(),
     };
@@ -163,14 +164,12 @@ fn cancel(apply: &mut Apply<'_>, id: TransferId) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
+fn complete_phase(apply: &mut Apply<'_>, mut row: Transfer) {
     let next = match (row.phase, &row.work) {
         (TransferPhase::Preparing, work) if work.stops_tasks() => TransferPhase::Stopping,
         (TransferPhase::Preparing, _) => TransferPhase::Copying,
         (TransferPhase::Copying, TransferWork::Backup(settings)) => {
-            let TransferProgress { snapshot, total_bytes: size_bytes, output, .. } = row.progress.clone();
-            let last = CompletedBackup { snapshot, at_ms: row.phase_since_ms, size_bytes, earlier_bytes: 0, output };
-            backups::record_success(apply, &row.volumes[0], settings, last);
+            row.earlier_backups = backups::record_success(apply, &row, settings).map(Box::new);
             TransferPhase::Finishing
         }
         (TransferPhase::Copying, TransferWork::Move { .. }) => {
@@ -197,14 +196,7 @@ fn complete_phase(apply: &mut Apply<'_>, row: Transfer) {
             continue_restored_life(apply, &row);
             TransferPhase::Done
         }
-        (TransferPhase::Finishing, work) => {
-            if let TransferWork::Backup(settings) = work
-                && apply.state.format() >= LIVES_FORMAT
-            {
-                backups::record_review(apply, &row.volumes[0], settings, &row.progress);
-            }
-            TransferPhase::Done
-        }
+        (TransferPhase::Finishing, _) => TransferPhase::Done,
         (TransferPhase::Stopping | TransferPhase::Done | TransferPhase::Failed, _) => return,
     };
     enter(apply, row, next);
@@ -321,7 +313,7 @@ fn fail(apply: &mut Apply<'_>, row: Transfer, error: String) {
     enter(apply, Transfer { error: Some(error), ..row }, TransferPhase::Failed);
 }
 
-/// Ends the backup of a copy that has begun another life. The life is checked only while a backup is prepared.
+/// Ends the backup of a copy that has begun another life. Its next order would name that life as the expected one.
 pub(super) fn fail_backup_of(apply: &mut Apply<'_>, copy: &Volume) {
     if let Some(row) = apply.state.transfer_of(&copy.name).cloned()
         && apply.state.format() >= LIVES_FORMAT
@@ -350,6 +342,10 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     }
     if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed {
         backups::record_incomplete(apply, &row);
+    }
+    if before.phase == TransferPhase::Finishing && apply.state.format() >= LIVES_FORMAT {
+        backups::record_review(apply, &row);
+        row.earlier_backups = None;
     }
     // The planner must place the tasks that have waited for the transfer, and continue the updates that have waited for a load.
     if before.holds_tasks() && !row.holds_tasks() {

@@ -2,10 +2,10 @@
 
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention};
 use goat_core::model::notice::NoticeKind;
-use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{FileKind, NodeId};
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
+use goat_core::model::{FileKind, NodeId, TransferId};
 use goat_core::state::command::{Action, FileChange};
-use goat_core::volumes::transfers::{RETURN_WAIT_MS, plan_timed};
+use goat_core::volumes::transfers::{RETURN_WAIT_MS, TransferReport, plan_report, plan_timed};
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
 use crate::notices::{announce, set_webhook, waiting};
@@ -135,7 +135,7 @@ fn a_dump_with_another_command_does_not_hide_the_failure_of_the_schedule() {
     let dump = |command: &str| BackupMethod::Dump { command: vec![command.into()], service: String::new() };
     let mut leader = with_schedule(dump("all"));
     leader.advance_clock(HOUR_MS);
-    let id = goat_core::model::TransferId::from_bits(9);
+    let id = TransferId::from_bits(9);
     let start = plan_timed(&leader.state, leader.now_ms, id).expect("one is due");
     leader.done(Action::ChangeTransfers(start));
     let fail = TransferChange::Fail { id, phase: TransferPhase::Preparing, error: "no such role".into() };
@@ -173,7 +173,7 @@ fn a_restore_after_a_loss_sets_aside_the_unsaved_copy_that_a_move_has_left() {
     leader.run_workers();
     let third = leader.register(Registration::current(3));
     lose(&mut leader, super::TARGET);
-    let id = goat_core::model::TransferId::from_bits(9);
+    let id = TransferId::from_bits(9);
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     let work = TransferWork::Restore { backup, overwrites: true };
     leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], third, work)));
@@ -242,7 +242,7 @@ fn a_backup_with_other_secrets_leaves_the_failure_of_the_schedule() {
     let mut settings = leader.state.backups_of("data").expect("it is set").settings.clone();
     settings.schedule = None;
     settings.store.credentials_secret = "password".into();
-    let id = goat_core::model::TransferId::from_bits(2);
+    let id = TransferId::from_bits(2);
     let work = TransferWork::Backup(Box::new(settings));
     leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], SOURCE, work)));
     for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
@@ -284,4 +284,63 @@ fn the_return_of_a_node_does_not_end_the_wait_after_a_long_failure() {
     leader.register(Registration::current(SOURCE.bits()));
     let is_due_after = |minutes: u64| plan_timed(&leader.state, leader.now_ms + minutes * 60_000, TRANSFER).is_some();
     assert_eq!([2, 31].map(is_due_after), [false, true]);
+}
+
+/// Brings a backup by hand to its last phase. Its size is also its id.
+fn send(leader: &mut Leader, method: BackupMethod, total_bytes: u64) -> TransferId {
+    leader.advance_clock(1);
+    let id = TransferId::from_bits(total_bytes);
+    let stored = leader.state.backups_of("data").expect("it is set").settings.clone();
+    let work = TransferWork::Backup(Box::new(BackupSettings { method, schedule: None, ..stored }));
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], SOURCE, work)));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+        let progress = TransferProgress { total_bytes, ..Default::default() };
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress }));
+    }
+    id
+}
+
+fn finish(leader: &mut Leader, id: TransferId, progress: TransferProgress, result: Result<(), String>) {
+    let progress = TransferProgress { snapshot: id.to_string(), ..progress };
+    let report = TransferReport { id, phase: TransferPhase::Finishing, progress, result: Some(result) };
+    while let Some(change) = plan_report(&leader.state, SOURCE, &report) {
+        leader.done(Action::ChangeTransfers(change));
+    }
+}
+
+#[test]
+fn a_backup_that_the_store_has_lost_is_not_the_last_one() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    for (bytes, is_lost, last) in [(10, true, None), (11, false, Some(11)), (12, true, Some(11))] {
+        let id = send(&mut leader, BackupMethod::Pause, bytes);
+        finish(&mut leader, id, TransferProgress { is_lost, ..Default::default() }, Err("damage".into()));
+        let row = leader.state.backups_of("data").expect("it is set");
+        assert_eq!(row.last.as_ref().map(|last| last.size_bytes), last);
+        assert_eq!(row.incomplete.contains(&id), is_lost);
+    }
+}
+
+#[test]
+fn a_dump_with_another_command_is_not_the_last_backup() {
+    let dump = |command: &str| BackupMethod::Dump { command: vec![command.into()], service: String::new() };
+    let mut leader = with_schedule(dump("all"));
+    let [whole, after_part] = [("all", 10), ("part", 11)].map(|(command, bytes)| {
+        let id = send(&mut leader, dump(command), bytes);
+        finish(&mut leader, id, TransferProgress::default(), Ok(()));
+        leader.state.backups_of("data").expect("it is set").last.clone()
+    });
+    assert_eq!(whole, after_part);
+}
+
+#[test]
+fn neither_a_failure_nor_a_cancel_of_the_last_phase_hides_a_small_backup() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let earlier_bytes = 5 << 20;
+    let id = send(&mut leader, BackupMethod::Pause, 10);
+    finish(&mut leader, id, TransferProgress { earlier_bytes, ..Default::default() }, Err("locked".into()));
+    for (bytes, shrinkage) in [(11, Some((11, earlier_bytes))), (earlier_bytes, None)] {
+        let id = send(&mut leader, BackupMethod::Pause, bytes);
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id }));
+        assert_eq!(leader.state.backups_of("data").expect("it is set").shrinkage(), shrinkage);
+    }
 }
