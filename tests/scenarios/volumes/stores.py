@@ -411,3 +411,31 @@ def test_an_agent_that_stops_during_a_backup_leaves_no_task_paused(cluster: Clus
         (directory / "held").unlink()
         cluster.repair()
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
+
+
+@pytest.mark.full
+def test_the_load_of_a_side_dump_does_not_end_the_doubt_after_a_failed_load(cluster: Cluster, directory: Path) -> None:
+    (cluster.files("data") / "db").write_text("rows")
+    back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'", "--keep-last", "1")
+    cluster.goatctl("volume", "backup", "data", "--schedule", "0 3 29 2 *")
+    (whole,) = cluster.read("volume", "backups", "data")
+    cluster.goatctl("volume", "backup", "data", "--dump", "printf roles")
+    (side,) = (it for it in cluster.read("volume", "backups", "data") if it["id"] != whole["id"])
+    cluster.refusal("volume", "restore", "data", "--force", "--backup", whole["id"], "--load", "sh -c 'printf row >/data/db; exit 1'")
+    load_side = ["--backup", side["id"], "--load", "sh -c 'cat >/data/roles'"]
+    assert restored(cluster, *load_side) == "row"
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    assert restored(cluster, "--backup", whole["id"]) == "rows"
+    assert restored(cluster, *load_side) == "rows"
+    cluster.goatctl("volume", "backup", "data")
+
+
+@pytest.mark.full
+def test_dumps_of_two_services_with_one_command_stay_apart(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("wiki", ":", "--mount", "data:/data")
+    commands = ["--dump", "hostname", "--load", "sh -c 'cat >/data/db'", "--keep-last", "1"]
+    back_up(cluster, directory, "--service", "wiki", *commands)
+    (wiki,) = cluster.read("volume", "backups", "data")
+    back_up(cluster, directory, "--service", "db", *commands)
+    assert wiki["id"] in [it["id"] for it in cluster.read("volume", "backups", "data")]
+    expect(cluster.refusal("volume", "restore", "data", "--force", "--backup", wiki["id"]), "--service")
