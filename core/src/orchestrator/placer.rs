@@ -71,8 +71,10 @@ impl<'a> Placer<'a> {
             self.refusals.insert(key, format!("waiting for {}", transfer.title()));
         } else if let Some(load) = self.state.failed_load_before(task) {
             let name = &self.state.spec_of(task)?.name;
-            let remedy = format!("repeat it, or start with the present data: `goatctl service restart {name}`");
-            self.refusals.insert(key, format!("{} has failed; {remedy}", load.title()));
+            let problem =
+                if load.error.is_some() { "has failed; repeat it" } else { "may lack data; load a regular dump" };
+            let remedy = format!("start with the present data: `goatctl service restart {name}`");
+            self.refusals.insert(key, format!("{} {problem}, or {remedy}", load.title()));
         } else if !self.refusals.contains_key(&key) {
             let spec = self.state.spec_of(task)?;
             match self.scheduler.place(task, spec, &recent_failures(self.state, task)) {

@@ -79,6 +79,11 @@ impl Catalogue {
         if is_known { Ok(()) } else { Err(empty_start_text(volume)) }
     }
 
+    /// Whether a dump was made by hand next to the regular backups of its life, and so may have only a part of the data.
+    pub fn is_side_dump(&self, backup: &StoredBackup) -> bool {
+        backup.has_other_command && self.0.iter().any(|other| other.life == backup.life && !other.has_other_command)
+    }
+
     /// Returns the last good backup before a small one; `None` if the backup is good.
     pub fn larger_before(&self, backup: &StoredBackup) -> Option<&StoredBackup> {
         // The last good backup of files, and the last good dump.

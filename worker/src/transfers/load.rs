@@ -48,7 +48,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let started_unix_s = started.metadata()?.ctime();
     job.machine.set_incomplete(name, true).await;
     // Until the command has succeeded, the data is of no life that has backups. The managers assume the same after a failure.
-    job.machine.record_new_data(order, name, Some(LifeId::beginning_with(job.id.bits(), name))).await;
+    let own_life = Some(LifeId::beginning_with(job.id.bits(), name));
+    job.machine.record_new_data(order, name, own_life).await;
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
     // A command may stop the server after its own end, so that the next one reads the file.
@@ -70,8 +71,9 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         }
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
-    job.machine.record_new_data(order, name, job.progress().life.parse().ok()).await;
-    job.machine.set_incomplete(name, false).await;
+    let life = job.progress().life.parse().ok();
+    job.machine.record_new_data(order, name, life).await;
+    job.machine.set_incomplete(name, life == own_life).await;
     Ok(())
 }
 

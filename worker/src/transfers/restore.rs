@@ -4,8 +4,9 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
+use goat_core::model::LifeId;
 use goat_core::model::transfer::TransferPhase;
-use goat_core::volumes::catalogue::{StoredBackup, Wanted};
+use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
@@ -69,7 +70,8 @@ pub(super) async fn run(
         }
         let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
         subpaths::check(job, order, name, &staged.dir, remedy.as_deref()).await?;
-        staged.set_complete(name, backup.id, Some(backup.life)).await?;
+        let life = life_after(job, restore, name, &catalogue, &backup);
+        staged.set_complete(name, backup.id, Some(life)).await?;
         log_step(job.id, "mark");
     }
     if let Some(mark) = staged.mark()? {
@@ -84,6 +86,26 @@ pub(super) async fn run(
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,
     }
+}
+
+/// Returns the life that a volume gets with a backup. A side dump does not bring back a life that the volume has lost.
+fn life_after(
+    job: &Job<'_>,
+    restore: &RestoreOrder,
+    name: &str,
+    catalogue: &Catalogue,
+    backup: &StoredBackup,
+) -> LifeId {
+    let present = restore.present_life.parse().unwrap_or(LifeId::ADOPTED);
+    if name != restore.volume || present == backup.life || !catalogue.is_side_dump(backup) {
+        return backup.life;
+    }
+    job.warn(&format!(
+        "the dump {:.8} was made by hand with another command, and may have only a part of the data; no backup is made until a \
+         regular one is restored, or until `goatctl volume backup {name} --confirm`",
+        backup.id
+    ));
+    LifeId::beginning_with(job.id.bits(), name)
 }
 
 /// An earlier backup that is damaged must not prevent the restore of a good one, so this only warns.

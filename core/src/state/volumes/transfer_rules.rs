@@ -91,7 +91,7 @@ impl State {
         let mut loads = self.transfers.ended.values().filter(|row| row.work.kind() == TransferKind::Load);
         loads.find(|row| {
             let name = &row.volumes[0];
-            // Only a load that has broken off begins a life.
+            // Only a load that has broken off, or that of a side dump, begins a life.
             let is_partial = |copy: &Volume| !copy.is_spare && copy.life == Some(row.new_life());
             task.created_at_ms < row.phase_since_ms
                 && names.contains(name)

@@ -230,7 +230,10 @@ fn continue_restored_life(apply: &mut Apply<'_>, row: &Transfer) {
     if apply.state.format() >= LIVES_FORMAT {
         let life = row.progress.life.unwrap_or(LifeId::ADOPTED);
         set_life(apply, &row.volumes[0], row.node, life);
-        backups::record_restore(apply, &row.volumes[0], life);
+        // The load of a side dump may begin a life instead. The backups then still wait for a restore.
+        if life != row.new_life() {
+            backups::record_restore(apply, &row.volumes[0], life);
+        }
     }
 }
 
