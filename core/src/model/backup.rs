@@ -161,8 +161,9 @@ impl BackupStore {
 }
 
 /// Returns the number that tells the commands of dumps apart. Stores have it in their tags, so it must not change.
-pub fn checksum_of_command(command: &[String]) -> u32 {
-    crc32fast::hash(command.join("\0").as_bytes())
+/// The same words may dump another database in another service; `service` is empty if the user has named none.
+pub fn checksum_of_command(command: &[String], service: &str) -> u32 {
+    crc32fast::hash(command.join("\0").as_bytes()) ^ crc32fast::hash(service.as_bytes())
 }
 
 /// See [`BackupStore::place`].

@@ -98,8 +98,8 @@ pub(super) async fn run(
 }
 
 fn command_checksum(settings: &BackupSettings) -> Option<u32> {
-    let BackupMethod::Dump { command, .. } = &settings.method else { return None };
-    Some(goat_core::model::backup::checksum_of_command(command))
+    let BackupMethod::Dump { command, service } = &settings.method else { return None };
+    Some(goat_core::model::backup::checksum_of_command(command, service))
 }
 
 async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {

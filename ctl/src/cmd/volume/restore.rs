@@ -171,7 +171,7 @@ async fn stored_load_command(
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));
     let chosen = wanted.max_by_key(|it| (it.life == row.life, is_last_good(it)));
     let Some(dump) = chosen.filter(|it| it.method == DUMP_METHOD) else { return Ok(Vec::new()) };
-    let stored_checksum = checksum_of_command(&known.dump_command);
+    let stored_checksum = checksum_of_command(&known.dump_command, &known.dump_service);
     let has_stored_command =
         |it: &Backup| it.command_checksum.map_or(!it.has_other_command, |sum| sum == stored_checksum);
     if has_stored_command(dump) {
@@ -182,10 +182,12 @@ async fn stored_load_command(
         .rfind(|it| it.method == DUMP_METHOD && it.life == dump.life && !it.is_small && has_stored_command(it));
     let other_way =
         regular.map(|it| format!("; `--backup {:.8}` restores the last regular one", it.id)).unwrap_or_default();
-    let text = format!("the dump {:.8} was made with another command than the stored one", dump.id);
+    let text = format!("the dump {:.8} was made with another command or service than the stored one", dump.id);
     Err(Failure::failed(text).with_hint(format!(
-        "it may be of another database, so name its load command: `--backup {:.8} --load COMMAND`{other_way}",
-        dump.id
+        "it may be of another database, so name its load command: `--backup {:.8} --service SERVICE --load COMMAND`; \
+         the stored one is `{}`{other_way}",
+        dump.id,
+        shlex::try_join(known.load_command.iter().map(String::as_str)).unwrap_or_default()
     )))
 }
 
