@@ -60,6 +60,7 @@ pub(super) async fn run(
     let result = match (phase, settings.method) {
         (TransferPhase::Preparing, method) => {
             substitutes::check(job.machine, order, name, backup.is_confirmed).await?;
+            rewinds::confirm_life(job, name, &origin, &backup.expected_lives).await?;
             if !matches!(method, BackupMethod::Dump { .. }) {
                 check_is_restorable(job, name).await?;
                 job.machine.check_no_foreign_writer(name).await?;

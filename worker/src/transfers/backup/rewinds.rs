@@ -76,9 +76,25 @@ pub(super) async fn check_is_complete(job: &Job<'_>, name: &str, origin: &Origin
 
 /// Refuses a volume that has begun a life which the managers do not know yet, as after a restart of the node during the backup.
 pub(super) async fn check_life(job: &Job<'_>, name: &str, expected: &[String]) -> Result<(), Error> {
+    if has_other_life(job, name, expected).await? { Err(Error::permanent(empty_start_text(name))) } else { Ok(()) }
+}
+
+/// Lets a user's word end a disagreement about the life, as after a load that was cancelled before the node began it.
+pub(super) async fn confirm_life(
+    job: &Job<'_>,
+    name: &str,
+    origin: &Origin<'_>,
+    expected: &[String],
+) -> Result<(), Error> {
+    if origin.is_confirmed && has_other_life(job, name, expected).await? {
+        return begin_life(job, name, origin).await;
+    }
+    Ok(())
+}
+
+async fn has_other_life(job: &Job<'_>, name: &str, expected: &[String]) -> Result<bool, Error> {
     let found = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.life);
-    let is_other = !expected.is_empty() && found.is_some_and(|life| !expected.contains(&life.to_string()));
-    if is_other { Err(Error::permanent(empty_start_text(name))) } else { Ok(()) }
+    Ok(!expected.is_empty() && found.is_some_and(|life| !expected.contains(&life.to_string())))
 }
 
 /// Begins a life, so that the present data displaces no earlier backup.

@@ -124,13 +124,7 @@ fn is_life_recorded(state: &State, row: &Transfer) -> bool {
 /// Returns the lives that the node of a backup may have recorded for its volume; none if that is not known.
 fn expected_lives(state: &State, row: &Transfer) -> Vec<String> {
     let Some(copy) = state.volumes().get(&row.volumes[0], row.node) else { return Vec::new() };
-    // A load may have failed before its node has recorded the life that the managers assume.
-    let is_assumed = state.transfers().any(|it| {
-        matches!(it.work, TransferWork::Load { .. })
-            && it.phase == TransferPhase::Failed
-            && it.new_life() == copy.life()
-    });
-    if is_assumed || state.format() < LIVES_FORMAT {
+    if state.format() < LIVES_FORMAT {
         return Vec::new();
     }
     std::iter::once(copy.life()).chain(copy.former_life).map(|life| life.to_string()).collect()
