@@ -1,7 +1,7 @@
 //! Applying the changes of [transfers](crate::model::transfer). The phases that wait for no worker end in the command that allows
 //! it, so a transfer needs nothing from a leader's memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
@@ -210,15 +210,19 @@ fn restart_failed_servers(apply: &mut Apply<'_>, row: &Transfer) {
         return;
     }
     let name = &row.volumes[0];
+    // Those that share a namespace have failed with its owner.
+    let followers = state.namespace_companions(&row.volumes, false);
     let gets_files = |task: &Task| {
-        volumes::is_bound_to(state, task, name)
+        followers.contains(&task.service)
+            || volumes::is_bound_to(state, task, name)
             || (task.node == Some(row.node) && volumes::volumes_of(state, task).contains(name))
     };
-    let servers = state.services_mounting(name).filter(|it| it.spec.job.is_none() && it.spec.is_evidently_server());
+    let services = state.services_mounting(name).chain(followers.iter().filter_map(|id| state.service(*id)));
+    let servers = services.filter(|it| it.spec.job.is_none() && it.spec.is_evidently_server());
     let tasks = servers.flat_map(|it| state.slots(it.id).filter_map(move |(slot, _)| state.incumbent(it.id, slot)));
     let failed =
         tasks.filter(|task| task.state == TaskState::Failed && task.desired == Desired::Running && gets_files(task));
-    let ids: Vec<TaskId> = failed.map(|task| task.id).take(MAX_RESTARTED_TASKS).collect();
+    let ids: BTreeSet<TaskId> = failed.map(|task| task.id).take(MAX_RESTARTED_TASKS).collect();
     for id in ids {
         // Only the task of a removed service is refused.
         let _ = services::restart_task(apply, id);
