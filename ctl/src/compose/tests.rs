@@ -1,5 +1,6 @@
 //! Compose files, and what becomes of them.
 
+mod aliases;
 mod behaviour;
 mod project_files;
 

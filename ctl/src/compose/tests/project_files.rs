@@ -10,7 +10,7 @@ fn mounted(files: &[(&str, &[u8])], volumes: &[&str], data: &[&str]) -> Vec<Stri
     mounted_for(files, volumes, Target { data, has_subpaths: true, ..Target::default() })
 }
 
-fn project_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
+pub(super) fn project_with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     for (name, content) in files {
         let path = dir.path().join(name);
@@ -112,7 +112,7 @@ fn nested_directories_are_one_volume_unless_they_have_files_of_their_own() {
 }
 
 /// Returns the target of a second `apply`.
-fn running(stack: &Stack) -> Target {
+pub(super) fn running(stack: &Stack) -> Target {
     let current: Vec<_> = stack.services.iter().map(|service| service.spec.clone()).collect();
     let data = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone()).collect();
     Target { current, data, ..Target::default() }
