@@ -183,8 +183,10 @@ impl Comparison<'_> {
             }
         }
         for (name, earlier) in candidates.into_iter().filter(|(_, earlier)| !earlier.is_empty()) {
+            let sent = self.stack.sent_directories.iter().find(|it| it.volume == name && !it.files.is_empty());
+            let content = sent.map_or_else(|| "empty".to_owned(), |it| format!("with only the files of {}", it.path));
             findings.warn(format!(
-                "the volume {name} is new and starts empty; if it should have the data of {}, mount a volume with that `name`",
+                "the volume {name} is new and starts {content}; if it should have the data of {}, mount a volume with that `name`",
                 list(earlier)
             ));
         }
