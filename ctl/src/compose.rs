@@ -6,6 +6,7 @@
 //! Every key is either applied, or reported with its position: as a warning if the service works without it, otherwise
 //! as an error. Nothing is changed if there is an error.
 
+mod aliases;
 pub mod archive;
 pub mod backups;
 pub mod build;
@@ -208,6 +209,8 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     };
     let mut drafts: Vec<_> = entries.iter().map(|(key, field)| service::read(key, field, &context)).collect();
     relations::share_volumes(&mut drafts);
+    aliases::join(&mut drafts, &context);
+    aliases::warn_about_separate_data(&drafts, root, &context);
     let paths::Resolved { directories, sent: sent_directories } = paths::resolve(&mut drafts, root, &context);
     relations::resolve(&mut drafts, &context);
     let hooks: Vec<_> = drafts.iter_mut().flat_map(|draft| hooks::read(draft, &context)).collect();

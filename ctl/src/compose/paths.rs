@@ -57,12 +57,16 @@ pub struct Resolved {
     pub sent: Vec<SentDirectory>,
 }
 
-fn is_writer(ProjectPath { mount, is_written, .. }: &ProjectPath<'_>) -> bool {
+pub fn is_settings(target: &str) -> bool {
+    READ_ONLY_TARGETS.iter().any(|it| *it != CONTENT_TARGETS && target.starts_with(it))
+}
+
+pub fn is_writer(ProjectPath { mount, is_written, .. }: &ProjectPath<'_>) -> bool {
     !mount.read_only && (*is_written || !READ_ONLY_TARGETS.iter().any(|start| mount.target.starts_with(start)))
 }
 
 /// Returns the names of a directory's own volume, without and with files.
-fn volume_names(relative: &str, context: &Context<'_>) -> [String; 2] {
+pub fn volume_names(relative: &str, context: &Context<'_>) -> [String; 2] {
     ["data", "copy"].map(|kind| format!("{}__{kind}.{}", context.target.stack, path_label(relative, 80)))
 }
 
@@ -121,8 +125,6 @@ fn classify_inner(
     }
 
     // Settings are needed at the first start, and a change of them replaces the task.
-    let is_settings =
-        |target: &str| READ_ONLY_TARGETS.iter().any(|it| *it != CONTENT_TARGETS && target.starts_with(it));
     if has_files && !is_written && uses.iter().all(|one| is_settings(&one.mount.target)) {
         return None;
     }
@@ -282,7 +284,7 @@ fn add(
     seeds: &Seeds<'_>,
     spec: &mut v1::ServiceSpec,
 ) -> io::Result<()> {
-    let ProjectPath { field, path, relative, mount, is_written } = one;
+    let ProjectPath { field, path, relative, spelling, mount, is_written } = one;
     let (kind, _) = &kinds[path];
     let file = |data: Vec<u8>| -> io::Result<v1::ServiceFile> {
         let Access(user_id, group_id, mode) =
@@ -293,7 +295,7 @@ fn add(
             group_id,
             mode,
             is_archive: true,
-            ..context.files.add_path(relative, data)
+            ..context.files.add_path(spelling, data)
         })
     };
     let (volume, subpath) = match kind {

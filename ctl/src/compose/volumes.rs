@@ -23,6 +23,8 @@ pub struct ProjectPath<'a> {
     pub path: PathBuf,
     /// Relative to the project, or to `~`. Names are made from it, so that they are the same on each machine.
     pub relative: String,
+    /// `relative` before links were resolved. It names read-only files.
+    pub spelling: String,
     /// Without a source.
     pub mount: v1::Mount,
     /// Whether the file says `rw`.
@@ -78,7 +80,14 @@ impl<'a> Volumes<'a> {
                 if sends_paths && self.is_of_project(field, &source, &path) {
                     let relative = if source.starts_with('~') { source } else { relative(&path, &self.project.dir) };
                     mount.propagation.clear();
-                    return paths.push(ProjectPath { field: field.clone(), path, relative, mount, is_written });
+                    return paths.push(ProjectPath {
+                        field: field.clone(),
+                        path,
+                        spelling: relative.clone(),
+                        relative,
+                        mount,
+                        is_written,
+                    });
                 }
                 if is_relabeled {
                     field.warn(RELABELING);
@@ -150,11 +159,34 @@ impl<'a> Volumes<'a> {
             }
         }
         let name = name.unwrap_or_else(|| if exists { key.to_owned() } else { self.default_name(key, volume) });
+        self.check_device(volume, &name, &options);
         self.external.borrow_mut().extend(exists.then(|| name.clone()));
         let backup =
             volume.get("x-goat").and_then(|extension| super::backups::read(&extension, &name, &self.target.stack));
         self.backups.borrow_mut().extend(backup.map(|settings| (name.clone(), settings)));
         (name, (options != v1::VolumeOptions::default()).then_some(options))
+    }
+
+    /// Compose resolves a relative `device` against the project, but a node against its root.
+    fn check_device(&self, volume: &Field<'_>, name: &str, options: &v1::VolumeOptions) {
+        let Some(device) = options.options.get("device") else { return };
+        let is_bind =
+            options.options.get("o").is_some_and(|all| all.split(',').any(|it| matches!(it, "bind" | "rbind")));
+        if !is_bind || !options.driver.is_empty() || device.is_empty() || device.starts_with(['/', '{']) {
+            return;
+        }
+        let text = format!(
+            "the device {device} is {} of the node, not a path of the project; mount the project's directory in the \
+             service's `volumes`, or give an absolute path that the nodes have",
+            clean_path(&Path::new("/").join(device)).display()
+        );
+        // The check of a file without a manager has no first name, and cannot know what is deployed.
+        let Target { rules, first_name, data, .. } = self.target;
+        if *rules == Rules::First || first_name.is_empty() || data.contains(name) {
+            volume.warn(format!("{text}; an existing volume needs a new `name` for another device"));
+        } else {
+            volume.error(text);
+        }
     }
 
     /// A volume that exists under its name by the first rules keeps it, also after its stack was removed.
@@ -207,7 +239,7 @@ pub fn is_external(field: &Field<'_>, name: &mut Option<String>) -> bool {
     field.is_mapping() || field.boolean().unwrap_or_default()
 }
 
-fn relative(path: &Path, dir: &Path) -> String {
+pub fn relative(path: &Path, dir: &Path) -> String {
     let found = dir.ancestors().enumerate().find_map(|(steps, parent)| Some((steps, path.strip_prefix(parent).ok()?)));
     let (steps, rest) = found.unwrap_or((0, path));
     let text = format!("{}{}", "../".repeat(steps), rest.display());
