@@ -23,6 +23,8 @@ pub struct FakeRuntime {
     pub staging: watch::Sender<BTreeMap<TransferId, PathBuf>>,
     /// The containers that mount every volume.
     pub users: Mutex<Vec<VolumeUser>>,
+    /// Whether `set_life` has an effect. A transfer that begins a life then waits for an order with that life.
+    pub records_lives: Mutex<bool>,
 }
 
 impl FakeRuntime {
@@ -72,7 +74,10 @@ impl VolumeData for FakeRuntime {
         Ok(self.add_volume(name, labels, Some(transfer)))
     }
 
-    async fn set_life(&self, _name: &str, _life: LifeId) -> Result<(), Error> {
+    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
+        if *self.records_lives.lock() {
+            self.volumes.lock().get_mut(name).expect("it exists").life = Some(life);
+        }
         Ok(())
     }
 

@@ -23,23 +23,23 @@ fn record_path(node: &Node) -> PathBuf {
 }
 
 fn run_phase(node: &Node, phase: &str) -> String {
-    run_order(node, phase, false)
+    run_order(node, phase, LifeId::ADOPTED, false)
 }
 
-fn run_order(node: &Node, phase: &str, is_confirmed: bool) -> String {
+fn run_order(node: &Node, phase: &str, life: LifeId, is_confirmed: bool) -> String {
     let settings = Some(BackupSettings { method: "stop".into(), ..BackupSettings::default() });
     let backup = BackupOrder {
         environment: node.store_environment(),
         settings,
         is_confirmed,
-        expected_lives: vec![LifeId::ADOPTED.to_string()],
+        expected_lives: vec![life.to_string()],
         ..BackupOrder::default()
     };
     let order = TransferOrder {
         id: ID.to_string(),
         phase: phase.into(),
         volumes: vec!["db".into()],
-        lives: [("db".into(), LifeId::ADOPTED.to_string())].into(),
+        lives: [("db".into(), life.to_string())].into(),
         work: Some(Work::Backup(backup)),
         ..TransferOrder::default()
     };
@@ -91,7 +91,7 @@ fn a_load_that_only_the_node_remembers_stops_backups_until_a_restore_or_a_confir
         } else {
             // The managers and the node agree on the life.
             node.runtime.volumes.lock().get_mut("db").expect("it exists").life = Some(LifeId::ADOPTED);
-            assert_eq!(run_order(node, "preparing", true), "");
+            assert_eq!(run_order(node, "preparing", LifeId::ADOPTED, true), "");
         }
         back_up(node);
     }
@@ -135,4 +135,24 @@ fn a_filled_copy_without_a_task_is_older_than_the_later_use_of_another() {
         fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
         assert_eq!(run_phase(node, "preparing"), error);
     }
+}
+
+#[test]
+fn a_confirmed_backup_ends_a_disagreement_about_the_life() {
+    let node = Scenario::new(Kind::Restore, true).target;
+    *node.runtime.records_lives.lock() = true;
+    let life = || node.runtime.volumes.lock()["db"].life;
+    let unknown = LifeId::from_bits(77);
+    node.runtime.volumes.lock().get_mut("db").expect("it exists").life = Some(unknown);
+    assert_eq!(run_phase(&node, "preparing"), "");
+    assert_eq!(run_phase(&node, "copying"), empty_start_text("db"));
+    assert_eq!(life(), Some(unknown), "nobody has confirmed the data");
+    assert_eq!(run_order(&node, "preparing", unknown, true), "");
+    assert_eq!(life(), Some(unknown), "these managers agree");
+
+    // No leader answers the node's report here, so the order has the life that the backup begins from the start.
+    let begun = LifeId::beginning_with(ID.bits(), "db");
+    assert_eq!(run_order(&node, "preparing", begun, true), "");
+    assert_eq!(life(), Some(begun));
+    assert_eq!(run_order(&node, "copying", begun, true), "");
 }
