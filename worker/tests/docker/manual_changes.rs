@@ -8,6 +8,7 @@ use bollard::models::{
 };
 use bollard::query_parameters as query;
 use goat_proto::v1;
+use goat_worker::runtime::{Access, VolumeData};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -258,4 +259,33 @@ async fn reading_the_output_of_a_removed_container_fails_with_the_reason() {
     client.remove_container(&report.container_id, none).await.expect("removed");
     let error = worker.logs_error(&id).await;
     assert!(error.contains("was removed"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mount_of_the_path_of_a_volume_uses_it_and_one_of_all_volumes_does_not() {
+    let Some((daemon, mut worker)) = ready().await else { return };
+    let runtime = worker.runtime.clone();
+    for name in ["db", "db2"] {
+        let request = bollard::models::VolumeCreateRequest { name: Some(name.into()), ..Default::default() };
+        daemon.client().create_volume(request).await.expect("created");
+    }
+    let volumes = daemon.root().join("volumes");
+    let part = volumes.join("db2/_data/part");
+    let link = daemon.dir.path().join("link");
+    std::fs::create_dir(&part).expect("created");
+    std::os::unix::fs::symlink(&part, &link).expect("linked");
+    for (source, count) in [(volumes.clone(), 0), (volumes.join("db2/_data"), 1), (part, 2), (link, 3)] {
+        let mount = v1::Mount {
+            source: source.display().to_string(),
+            target: "/data".into(),
+            shared: true,
+            ..Default::default()
+        };
+        worker.running(Job { mounts: vec![mount], ..Job::endless(IMAGE) }).await;
+        let users = runtime.users_of("db2").await.expect("the daemon answers");
+        assert_eq!(users.len(), count, "{source:?}");
+        assert!(users.iter().all(|user| user.can_write));
+    }
+    runtime.remove_volume("db2").await.expect_err("it is in use");
+    runtime.remove_volume("db").await.expect("removed");
 }

@@ -169,3 +169,29 @@ fn a_container_that_starts_after_the_exchange_does_not_fail_a_restore() {
     assert_eq!(scenario.run(Crash::Never).result, Some(Ok(())));
     assert_complete(&scenario);
 }
+
+fn assert_refused_before_the_stop(scenario: &Scenario, words: &str) {
+    let result = scenario.run(Crash::Never).result.expect("the agent lives");
+    assert!(result.as_ref().is_err_and(|error| error.contains(words)), "{result:?}");
+    assert_eq!(scenario.phase.get(), Phase::Preparing);
+    assert_eq!(scenario.target.files("db"), Some(files("db", "old")));
+}
+
+#[test]
+fn a_reader_that_is_not_a_task_prevents_a_restore_before_the_stop() {
+    let scenario = Scenario::new(Kind::Restore, true);
+    scenario.target.runtime.users.lock().push(VolumeUser { name: "shell".into(), ..VolumeUser::default() });
+    assert_refused_before_the_stop(&scenario, "shell, which is not a task");
+}
+
+#[test]
+fn a_link_to_another_disk_is_not_replaced() {
+    for kind in KINDS {
+        let scenario = Scenario::new(kind, true);
+        let link = scenario.target.dir.path().join("volumes/db/_data");
+        let disk = scenario.target.dir.path().join("disk");
+        fs::rename(&link, &disk).expect("renamed");
+        std::os::unix::fs::symlink(&disk, &link).expect("linked");
+        assert_refused_before_the_stop(&scenario, "is a link");
+    }
+}

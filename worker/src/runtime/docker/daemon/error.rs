@@ -222,6 +222,10 @@ mod tests {
                 "command-not-found",
             ),
             ("mkdir /var/lib/docker/overlay2/x: no space left on device", "disk-full"),
+            (
+                "failed to mount local volume: mount /x:/v/_data, flags: 0x1000: no such file or directory",
+                "mount-missing",
+            ),
             ("something new", "start-failed"),
         ];
         for (message, expected) in cases {
