@@ -139,6 +139,7 @@ const START_REASONS: &[(&[&str], FailureReason)] = &[
     (&["executable file not found", "no command specified"], FailureReason::CommandNotFound),
     (&["bind source path does not exist", "invalid mount config", "adding custom device"], FailureReason::MountMissing),
     (&["permission denied"], FailureReason::PermissionDenied),
+    (&["failed to mount local volume"], FailureReason::MountMissing),
     (&["no such file or directory"], FailureReason::CommandNotFound),
 ];
 
