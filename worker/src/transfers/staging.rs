@@ -87,7 +87,14 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
             "the target has a volume {name} already, of another program or cluster; --force replaces its data if --to names the node"
         )));
     }
-    mount_points::check_has_none(name, &dir_of(name, present)?).map_err(Error::permanent)?;
+    let dir = dir_of(name, present)?;
+    if dir.is_symlink() {
+        return Err(Error::permanent(format!(
+            "{} is a link, and the new files would not reach its target; replace it by a directory, or choose another node",
+            dir.display()
+        )));
+    }
+    mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     job.machine.check_no_foreign_writer(name).await
 }
 
