@@ -32,11 +32,25 @@ pub struct VolumeUser {
     /// `None` unless it belongs to this node.
     pub task: Option<TaskId>,
     pub can_write: bool,
+    /// Whether it mounts the volume only by a path on the node. Neither Docker nor the managers count it as a user.
+    pub is_by_path: bool,
     pub is_paused: bool,
     /// Unix time.
     pub created_at_s: i64,
     /// The names of all its volumes, by their targets.
     pub volumes: BTreeMap<String, String>,
+}
+
+impl VolumeUser {
+    /// Returns the refusal for a container that GOAT does not stop for the volume; `None` for a task that mounts it by name.
+    pub(crate) fn refusal(&self, volume: &str) -> Option<String> {
+        let reason = match self.task {
+            None => "is not a task; stop it first",
+            Some(_) if self.is_by_path => "mounts it by its path; stop that service first, or mount the volume by name",
+            Some(_) => return None,
+        };
+        Some(format!("the volume {volume} is in use by the container {}, which {reason}", self.name))
+    }
 }
 
 #[async_trait::async_trait]

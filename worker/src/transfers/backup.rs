@@ -63,7 +63,7 @@ pub(super) async fn run(
             rewinds::confirm_life(job, name, &origin, &backup.expected_lives).await?;
             if !matches!(method, BackupMethod::Dump { .. }) {
                 check_is_restorable(job, name).await?;
-                job.machine.check_no_foreign_writer(name).await?;
+                check_writers(job, name, &method).await?;
                 image_volumes::check(job.machine, order, name).await?;
                 if method == BackupMethod::Stop {
                     omissions::check_links(job.machine, name).await?;
@@ -96,6 +96,11 @@ pub(super) async fn run(
         Err(error) if phase == TransferPhase::Copying => Err(clean_up_after(job, &restic, backup, error).await),
         result => result,
     }
+}
+
+/// Refuses a writer that would go on. A pause reaches all tasks, and a stop only those that mount the volume by name.
+async fn check_writers(job: &Job<'_>, name: &str, method: &BackupMethod) -> Result<(), Error> {
+    job.machine.check_users(name, |user| user.can_write && (user.task.is_none() || *method == BackupMethod::Stop)).await
 }
 
 fn command_checksum(settings: &BackupSettings) -> Option<u32> {

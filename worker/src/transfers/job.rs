@@ -19,7 +19,7 @@ use super::commands::TransferCommand;
 pub(super) use super::error::Error;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
-use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData};
+use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
 use crate::task::TaskMeta;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -142,13 +142,11 @@ impl Machine {
         }
     }
 
-    /// Refuses a volume that a container writes which GOAT would not stop.
-    pub async fn check_no_foreign_writer(&self, name: &str) -> Result<(), Error> {
-        match self.volumes().users_of(name).await?.iter().find(|user| user.can_write && user.task.is_none()) {
-            Some(user) => Err(Error::permanent(format!(
-                "the volume {name} is in use by the container {}, which is not a task; stop it first",
-                user.name
-            ))),
+    /// Refuses a volume with a user that conflicts with the transfer, and that GOAT would not stop.
+    pub async fn check_users(&self, name: &str, conflicts: impl Fn(&VolumeUser) -> bool) -> Result<(), Error> {
+        let users = self.volumes().users_of(name).await?;
+        match users.into_iter().filter(conflicts).find_map(|user| user.refusal(name)) {
+            Some(refusal) => Err(Error::permanent(refusal)),
             None => Ok(()),
         }
     }

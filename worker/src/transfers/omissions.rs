@@ -29,7 +29,8 @@ type Mounts = BTreeMap<String, String>;
 
 /// Returns the warning about all that a backup of the volume leaves out. Needs the containers, so it runs before they stop.
 pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Option<String>, Error> {
-    let containers = Vec::from_iter(machine.volumes().users_of(name).await?.into_iter().map(|user| user.volumes));
+    let users = machine.volumes().users_of(name).await?;
+    let containers = Vec::from_iter(users.into_iter().filter(|user| !user.is_by_path).map(|user| user.volumes));
     let mut omitted = Vec::new();
     for (target, volume) in nested_volumes(&containers, name) {
         // `image_volumes` has found no data in this one.
@@ -48,7 +49,7 @@ pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str
 pub(super) async fn check_links(machine: &Machine, name: &str) -> Result<(), Error> {
     let (_, dir) = machine.volume(name).await?;
     let mut users = machine.volumes().users_of(name).await?;
-    users.retain(|user| user.task.is_some() && !user.is_paused);
+    users.retain(|user| user.task.is_some() && !user.is_paused && !user.is_by_path);
     // Replicas usually have the same mounts, and a search reads the whole tree.
     let mut searched: BTreeMap<Mounts, BTreeMap<PathBuf, PathBuf>> = BTreeMap::new();
     for user in users {

@@ -110,7 +110,8 @@ impl Source {
         let machine = self.machine.get().ok_or_else(no_order)?;
         let name = &selection.volume;
         let (volume, dir) = machine.volume(name).await.map_err(status)?;
-        machine.check_no_foreign_writer(name).await.map_err(status)?;
+        // A task that only reads would go on with the old copy.
+        machine.check_users(name, |user| user.can_write || user.task.is_some()).await.map_err(status)?;
         if selection.is_final {
             machine.check_unwritten(name).await.map_err(status)?;
         } else if let Some(order) = self.order_of(selection) {

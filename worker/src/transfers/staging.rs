@@ -13,7 +13,9 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use goat_core::model::transfer::TransferPhase;
 use goat_core::model::{LifeId, TransferId};
+use goat_proto::convert::WireEnum;
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -95,12 +97,16 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
         )));
     }
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
-    job.machine.check_no_foreign_writer(name).await
+    // Once the tasks have stopped, the exchange waits for a reader that has come since.
+    let is_preparing = order.phase == TransferPhase::Preparing.wire_name();
+    job.machine.check_users(name, |user| user.can_write || is_preparing).await
 }
 
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     if job.machine.volumes().find_volume(name).await?.is_some() {
+        // A container may have started while the files arrived.
+        job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
         job.machine.pin(name, job.id).await;
     }

@@ -12,6 +12,7 @@ mod scenario;
 
 use std::fs;
 
+use goat_core::model::TaskId;
 use goat_worker::runtime::VolumeUser;
 
 use crash::Crash;
@@ -193,5 +194,18 @@ fn a_link_to_another_disk_is_not_replaced() {
         fs::rename(&link, &disk).expect("renamed");
         std::os::unix::fs::symlink(&disk, &link).expect("linked");
         assert_refused_before_the_stop(&scenario, "is a link");
+    }
+}
+
+#[test]
+fn a_task_that_mounts_the_volume_by_its_path_prevents_a_transfer_before_the_stop() {
+    for kind in KINDS {
+        for can_write in [false, true] {
+            let scenario = Scenario::new(kind, true);
+            let node = if kind == Kind::Move { &scenario.source } else { &scenario.target };
+            let task = Some(TaskId::from_bits(1));
+            node.runtime.users.lock().push(VolumeUser { task, can_write, is_by_path: true, ..VolumeUser::default() });
+            assert_refused_before_the_stop(&scenario, "mounts it by its path");
+        }
     }
 }

@@ -103,6 +103,11 @@ impl Access for DockerRuntime {
         if let Some(dir) = self.find_volume(name).await?.and_then(|volume| volume.dir) {
             mount_points::check_has_none(name, &dir).map_err(Error::agent)?;
         }
+        // Docker refuses only for the containers that name the volume.
+        let users = self.users_of(name).await?;
+        if let Some(refusal) = users.iter().filter(|user| user.is_by_path).find_map(|user| user.refusal(name)) {
+            return Err(Error::agent(refusal));
+        }
         // The managers allow this only after the volume's transfer, whose pin may still be there.
         super::pins::remove(self, |pin| super::pins::volume_of(pin) == Some(name)).await?;
         super::volumes::remove_ended_users(self, name).await?;

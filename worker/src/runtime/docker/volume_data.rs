@@ -1,9 +1,12 @@
 //! The files of Docker's local volumes. A transfer collects files in a staging volume, so that no task can find half of them.
 
-use std::collections::HashMap;
-use std::path::PathBuf;
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use bollard::models::{ChangeType, ContainerSummary, ContainerSummaryStateEnum, Volume, VolumeCreateRequest};
+use bollard::models::{
+    ChangeType, ContainerSummary, ContainerSummaryStateEnum, MountPoint, Volume, VolumeCreateRequest,
+};
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{inspect, labels};
@@ -12,6 +15,9 @@ use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, pauses, pins, volume_records, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
+
+/// Time after which paths are compared without their links, since one may be on a server that hangs.
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn staging_name(transfer: TransferId) -> String {
     format!("goat-staging-{transfer}")
@@ -39,8 +45,38 @@ async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<Strin
     with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
 }
 
-/// `name` is the volume of which it may be a writer.
-fn user(runtime: &DockerRuntime, container: ContainerSummary, name: Option<&str>) -> VolumeUser {
+/// Whether a path belongs to the volume with this directory and to no other. A monitor's mount of all volumes does not.
+fn is_path_of(dir: &Path, path: &Path) -> bool {
+    path.starts_with(dir) || dir.parent() == Some(path)
+}
+
+/// Returns the sources with which these containers mount a volume by a path.
+async fn paths_into(runtime: &DockerRuntime, dir: PathBuf, containers: &[ContainerSummary]) -> BTreeSet<String> {
+    let mounts = containers.iter().filter_map(|container| container.mounts.as_ref()).flatten();
+    let binds = mounts.filter(|mount| mount.name.as_deref().is_none_or(str::is_empty));
+    let (mut found, mut others): (BTreeSet<String>, BTreeSet<String>) =
+        binds.filter_map(|mount| mount.source.clone()).partition(|source| is_path_of(&dir, Path::new(source)));
+    let linked = async {
+        let turn = runtime.volumes.link_lookup.clone().lock_owned().await;
+        let resolve = move || {
+            let real_dir = dir.canonicalize().unwrap_or_else(|_| dir.clone());
+            let is_inside = |path: PathBuf| is_path_of(&dir, &path) || path.starts_with(&real_dir);
+            others.retain(|source| Path::new(source).canonicalize().is_ok_and(is_inside));
+            drop(turn);
+            others
+        };
+        tokio::task::spawn_blocking(resolve).await.unwrap_or_default()
+    };
+    found.extend(tokio::time::timeout(LINK_TIMEOUT, linked).await.unwrap_or_default());
+    found
+}
+
+fn has_mount(container: &ContainerSummary, is_wanted: impl Fn(&MountPoint) -> bool) -> bool {
+    container.mounts.iter().flatten().any(is_wanted)
+}
+
+/// Describes a container without regard to any volume.
+fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
     let own = container.labels.filter(|labels| labels::read_node(labels) == Some(runtime.node));
     let mounts = container.mounts.unwrap_or_default();
     let names = container.names.unwrap_or_default();
@@ -48,9 +84,8 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary, name: Option<&str>
         container_id: container.id.unwrap_or_default(),
         name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
         task: own.as_ref().and_then(labels::read_task),
-        can_write: mounts
-            .iter()
-            .any(|mount| name.is_some() && mount.name.as_deref() == name && mount.rw != Some(false)),
+        can_write: false,
+        is_by_path: false,
         is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
         created_at_s: container.created.unwrap_or(0),
         volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
@@ -114,17 +149,31 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
-        let mut listed = volumes::containers_with(self, name, &["running", "paused", "restarting"]).await?;
+        let mut listed = list_containers(self, Vec::new(), false).await?;
+        let volume = volume_records::inspect(self, name).await?;
+        let paths = match volume.as_ref().and_then(volume_records::plain_dir) {
+            Some(dir) => paths_into(self, dir.to_owned(), &listed).await,
+            None => BTreeSet::new(),
+        };
+        let has_name = |mount: &MountPoint| mount.name.as_deref() == Some(name);
+        let is_of_volume =
+            |mount: &MountPoint| has_name(mount) || mount.source.as_ref().is_some_and(|source| paths.contains(source));
+        listed.retain(|container| has_mount(container, is_of_volume));
         let ended = inspect::ended_among(self, &listed).await?;
         listed.retain(|container| {
             pins::transfer_of(container).is_none() && container.id.as_ref().is_none_or(|id| !ended.contains(id))
         });
-        Ok(listed.into_iter().map(|container| user(self, container, Some(name))).collect())
+        let describe = |container: ContainerSummary| {
+            let can_write = has_mount(&container, |mount| is_of_volume(mount) && mount.rw != Some(false));
+            let is_by_path = !has_mount(&container, has_name);
+            VolumeUser { can_write, is_by_path, ..user(self, container) }
+        };
+        Ok(listed.into_iter().map(describe).collect())
     }
 
     async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error> {
         let listed = list_containers(self, vec![labels::node_filter(self.node)], false).await?;
-        Ok(listed.into_iter().map(|container| user(self, container, None)).collect())
+        Ok(listed.into_iter().map(|container| user(self, container)).collect())
     }
 
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error> {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerSummary, Mount, MountType, Volume};
@@ -12,7 +13,7 @@ use bollard::query_parameters as query;
 use goat_core::model::volume::{self, MAX_PATH_RECORD_BYTES, MAX_REPORTED, split_path_record};
 use goat_core::model::{self, FailureReason};
 use goat_proto::v1::{FoundVolume, RequiredData, VolumeReport};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
@@ -47,6 +48,8 @@ pub(super) struct VolumeMonitor {
     paths: watch::Sender<BTreeSet<String>>,
     /// Notified when volumes or containers may have changed.
     pub is_outdated: Notify,
+    /// Held while links are resolved, so that a server that hangs blocks at most one thread.
+    pub link_lookup: Arc<Mutex<()>>,
 }
 
 impl VolumeMonitor {
