@@ -264,6 +264,26 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
     assert project.inside("db", "cat /data/db") == "row"
 
 
+@pytest.mark.full
+def test_an_old_volume_replaces_that_of_an_image_only_after_an_import(cluster: Cluster, project: Project, directory: Path) -> None:
+    cluster.add_image_with_volumes("declaring", "/data")
+    name, volume = f"{project.name}-db", f"{project.name}_data"
+    project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {}})
+    project.apply()
+    project.write({"db": service(image="declaring")})
+    project.apply("--force")
+    wait_until("the node has reported the image", lambda: "/data" in cluster.attempt("service", "scale", name, "1").stderr)
+    project.inside("db", "echo row >/data/db")
+    project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {}})
+    loss = "its files are deleted with the volume of its image"
+    expect(project.refusal(), loss)
+    expect(cluster.refusal("service", "update", name, "--mount", f"{volume}:/data"), loss)
+    cluster.goatctl("cp", f"{name}.1:/data", directory / "saved")
+    cluster.goatctl("volume", "import", volume, directory / "saved", "--owner", "0:0", "--force")
+    project.apply()
+    assert project.inside("db", "cat /data/db") == "row"
+
+
 def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
     cluster.add_image_with_volumes("nested", "/data/rows")
     volumes: dict[str, object] = {"data": {}, "inner": {}}
