@@ -8,6 +8,7 @@
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
 //! | such data | any other mount or a sent directory below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
+//! | a volume that only the image declares | a mount that was not filled since the task began | needs `--force` |
 //! | a volume in memory | its name as a volume that should keep data | needs `--force` |
 //! | any other volume with a driver or options | its name without them; with others, if it keeps no data | a warning |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
@@ -20,11 +21,12 @@ use std::path::Path;
 use goat_core::model::image::listed_reference;
 use goat_core::model::template;
 use goat_core::model::text::list;
+use goat_core::model::transfer::TransferKind;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
-use goat_proto::v1::{ListTasksRequest, Node, Volume};
+use goat_proto::v1::{ListTasksRequest, ListTransfersRequest, Node, Volume};
 
-use crate::client::Client;
+use crate::client::{Client, TransfersClient};
 use crate::exit::{Failure, print_stderr};
 
 /// The names of the volumes and the records of the paths that the cluster has.
@@ -229,6 +231,101 @@ pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator
         .into_iter()
         .flat_map(|image| &image.volumes)
         .filter(|path| volume::loses_image_volume(spec, path) && !volume::is_scratch_path(path))
+}
+
+/// A new mount that takes the place of files which a task has in the volume of its image.
+pub struct ImageDataLoss {
+    pub text: String,
+    pub remedy: String,
+}
+
+/// Returns the loss at one of the [`lost_paths`] of `before`. The user who mounts something there wants the data to stay.
+pub async fn image_data_loss(
+    client: &Client,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+    path: &str,
+) -> Result<Option<ImageDataLoss>, Failure> {
+    for mount in added_mounts(before, after) {
+        if Path::new(&mount.target).starts_with(path) && !is_carried_over(client, mount, before, after).await? {
+            return Ok(Some(describe_loss(&before.name, mount, after)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns each [`ImageDataLoss`] of a change as a risk for [`accept`].
+pub async fn image_data_risks(
+    client: &Client,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+) -> Result<Vec<String>, Failure> {
+    let mut risks = Vec::new();
+    if !has_tasks(before) || before.job.is_some() || added_mounts(before, after).is_empty() {
+        return Ok(risks);
+    }
+    let nodes = client.list_nodes(None).await?.nodes;
+    for path in lost_paths(&nodes, before) {
+        if let Some(ImageDataLoss { text, remedy }) = image_data_loss(client, before, after, path).await? {
+            risks.push(format!("{text}\n      {remedy}"));
+        }
+    }
+    Ok(risks)
+}
+
+/// Returns the lasting mounts at targets that had no mount.
+fn added_mounts<'a>(before: &ServiceSpec, after: &'a ServiceSpec) -> Vec<&'a Mount> {
+    after.mounts.iter().filter(|mount| mount_at(before, &mount.target).is_none() && is_lasting(mount, after)).collect()
+}
+
+/// Whether the volume of a new mount can have the files of a present task.
+async fn is_carried_over(
+    client: &Client,
+    mount: &Mount,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+) -> Result<bool, Failure> {
+    // Of a path, the cluster knows nothing. A volume that a service mounts has that service's data.
+    let mut copies = KnownData::list(client).await?;
+    copies.retain(|copy| !copy.is_spare && may_be_named(mount, after, &copy.name));
+    if mount.source.starts_with('/') || copies.is_empty() || copies.iter().any(|copy| !copy.services.is_empty()) {
+        return Ok(false);
+    }
+
+    // Without a task, no files are at stake.
+    let request = ListTasksRequest { service: before.name.clone(), ..ListTasksRequest::default() };
+    let tasks = client.find_tasks(request).await?.unwrap_or_default().tasks;
+    let present = tasks.iter().filter(|task| task.state().is_none_or(|state| !state.is_terminal()));
+    let Some(since_ms) = present.map(|task| task.created_at_ms).min() else { return Ok(true) };
+
+    // A volume from before the task has its files only after an import, which does not change its age.
+    copies.retain(|copy| copy.created_at_ms < since_ms);
+    if copies.is_empty() {
+        return Ok(true);
+    }
+    let mut imports = client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers;
+    imports.retain(|it| it.kind == TransferKind::Import.as_str() && it.phase == "done" && it.started_at_ms >= since_ms);
+    Ok(copies.iter().all(|copy| imports.iter().any(|import| import.volumes.contains(&copy.name))))
+}
+
+fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLoss {
+    let path = &mount.target;
+    let source = source_of(mount, after);
+    let first = "to keep the data, stop its clients and let the server save its memory, as with `redis-cli save`; then";
+    let remedy = if is_local_volume(mount, after) {
+        format!(
+            "{first} run `goatctl cp {name}.1:{path} ./{source}` where ./{source} does not exist yet, and `goatctl volume import \
+             {source} ./{source} --owner UID:GID --to NODE` with the user and the node of that task; if the volume {source} exists \
+             already, use a new name there and in the mount"
+        )
+    } else {
+        format!("{first} get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
+    };
+    let text = format!(
+        "{path} of {name} changes to {}, and its files are deleted with the volume of its image",
+        describe(&source)
+    );
+    ImageDataLoss { text, remedy }
 }
 
 /// Warns about the [`lost_paths`] of a service of which some or all tasks will end.

@@ -54,6 +54,9 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
             print_stderr(&format!("warning: {change}"));
         }
     }
+    if current.is_completed() {
+        risks.extend(changed_mounts::image_data_risks(client, &current.spec, &target.spec).await?);
+    }
 
     // Another service may have taken over data of the target. A rollback keeps the present number of replicas.
     let present = second_writers::present_specs(client).await?;

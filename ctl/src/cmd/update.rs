@@ -131,6 +131,8 @@ async fn update_with_retries(
         if attempts == 0
             && let (Ok(old), Ok(new)) = (spec_of(Some(&seen)), spec_of(Some(&wanted)))
         {
+            let risks = changed_mounts::image_data_risks(&context.client, &old, &new).await?;
+            changed_mounts::accept(&risks, patch.force, "if this is what you want, add --force")?;
             changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
             changed_mounts::warn_about_scale_down(&context.client, &old, new.replicas()).await;
         }
