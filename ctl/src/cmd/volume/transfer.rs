@@ -5,7 +5,7 @@ use goat_core::model::transfer::TransferKind;
 use goat_proto::convert::parse_enum;
 use goat_proto::v1::{
     CancelTransferRequest, GetServiceStatusRequest, ListTransfersRequest, MoveVolumesRequest, SlotStatus,
-    StopTaskRequest, Transfer, Volume,
+    StopTaskRequest, Transfer, Volume, WhatIfRequest,
 };
 use serde_json::json;
 
@@ -294,7 +294,12 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
         };
         let moved = async {
             let request = MoveVolumesRequest { volumes: Vec::from_iter(next), all: true, ..Default::default() };
-            let started = if let Some(running) = running { running } else { start_move(context, request).await? };
+            let started = if let Some(running) = running {
+                running
+            } else {
+                check_moves_off(context, node, &node_name).await?;
+                start_move(context, request).await?
+            };
             follow(context, started, flags).await
         };
         let hint = format!("{node} was not drained; repeat the command to continue");
@@ -303,6 +308,21 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
             return Err(Failure::failed("interrupted before all volumes were moved").with_hint(hint));
         }
         lines(&transfer).for_each(|line| print_stderr(&line));
+    }
+}
+
+/// Fails if the managers foresee that one of the volumes of a node cannot move, so that no task stops in vain.
+async fn check_moves_off(context: &CommandContext, node: &str, node_name: &str) -> Result<(), Failure> {
+    // The prediction refuses a volume with a transfer in progress, for which the drain waits.
+    if list(context).await?.iter().any(|it| is_active(it) && (it.node == node_name || it.from_node == node_name)) {
+        return Ok(());
+    }
+    let request =
+        WhatIfRequest { drained_node: node.into(), moves_volumes: true, time_limit_ms: 1, ..Default::default() };
+    match context.client.what_if(request).await {
+        Err(failure) if failure.exit == Exit::Failed && !failure.is_unsupported() => Err(failure),
+        // Without a prediction, each move is still checked when it starts.
+        _ => Ok(()),
     }
 }
 
