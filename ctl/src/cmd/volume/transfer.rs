@@ -73,7 +73,7 @@ pub(super) async fn follow(
     }
     let outcome = wait(client, &mut condition, flags.wait.wait_timeout, u64::MAX, flags.wait.quiet).await;
     let transfer = condition.0;
-    print_remarks(&transfer);
+    print_remarks(context, &transfer).await;
     if outcome? == WaitOutcome::Detached {
         return Ok((WaitOutcome::Detached, transfer));
     }
@@ -160,14 +160,22 @@ pub(super) async fn wait_for_services(
 }
 
 /// Prints the error output of the user's command, and what a success does not tell.
-fn print_remarks(transfer: &Transfer) {
+async fn print_remarks(context: &CommandContext, transfer: &Transfer) {
     let progress = transfer.progress.clone().unwrap_or_default();
     if !progress.output.is_empty() {
         print_stderr("the end of the command's error output:");
         progress.output.lines().for_each(|line| print_stderr(&format!("  {line}")));
     }
     if let Some(volume) = transfer.volumes.first().filter(|_| progress.earlier_bytes > 0) {
-        print_stderr(&format!("warning: {}", shrunk_text(volume, progress.total_bytes, progress.earlier_bytes)));
+        // After a dump with another command, the small backup is an earlier one.
+        let rows = context.client.list_backup_settings().await.map(|reply| reply.volumes).unwrap_or_default();
+        let small = rows.iter().find(|row| row.volume == *volume && row.earlier_bytes > 0);
+        if let Some(row) = small.filter(|row| row.last_at_ms < transfer.started_at_ms) {
+            print_stderr(&format!("warning: {}", shrunk_text(volume, row.last_size_bytes, row.earlier_bytes)));
+            print_stderr("note: a dump with another command neither replaces nor confirms that backup");
+        } else {
+            print_stderr(&format!("warning: {}", shrunk_text(volume, progress.total_bytes, progress.earlier_bytes)));
+        }
     }
     if !progress.warning.is_empty() {
         print_stderr(&format!("warning: {}", progress.warning));
