@@ -145,6 +145,14 @@ async fn check_membership(client: &Client, machine: &NewMachine, members: &Membe
         let hint = format!("run `goatctl machine rm {}` with that cluster's context", remote.ssh.destination);
         return Err(remote.failure("it belongs to another cluster, or was removed from this one", hint));
     }
+    // The worker of an interrupted attempt may have registered since `members` was read.
+    if remote.has("worker") && remote.has("accepted") && Members::read(client).await?.node_on(remote).is_none() {
+        let hint = format!(
+            "run `goatctl machine rm {}`, which keeps its volumes, and repeat this command",
+            remote.ssh.destination
+        );
+        return Err(remote.failure("it was removed from this cluster, and still has GOAT's files", hint));
+    }
     let has_other_node = members.node_named(name).is_some_and(|node| !remote.is_node(node));
     if has_other_node || members.managers.iter().any(|peer| peer.name == *name && !remote.has_address_of(peer)) {
         let hint = format!(

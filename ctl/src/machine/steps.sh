@@ -26,6 +26,7 @@ facts() { # [ADDRESS OF A MANAGER]
     [ ! -e $data/manager/identity.pem ] || echo manager=yes
     [ ! -e $data/manager/client.pem ] || echo first=yes
     [ ! -e $data/worker/identity.pem ] || echo worker=yes
+    [ ! -e $data/worker/place.json ] || echo accepted=yes
     echo "node=$(of_node node_id)"
     echo "cluster=$(of_node cluster_id)"
     for program in goat-manager goat-worker; do
