@@ -366,7 +366,11 @@ impl Client {
     }
 
     async fn within_timeout<T>(&self, call: impl Future<Output = T>) -> Result<T, Failure> {
-        let late = |_| Failure::new(Exit::TimedOut, format!("no answer within {}", format_seconds(self.timeout)));
+        let late = |_| {
+            Failure::new(Exit::TimedOut, format!("no answer within {}", format_seconds(self.timeout))).with_hint(
+                "a manager or a node may have just failed; see `goatctl status` before you repeat the command",
+            )
+        };
         timeout(self.timeout, call).await.map_err(late)
     }
 

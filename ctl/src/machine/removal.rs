@@ -56,7 +56,12 @@ pub(super) async fn run(
     if let Some(node) = live_node {
         node::confirm_data_loss(context, &node.id, force).await?;
         let drain = node::Drain { deadline: None, force, is_leaving: true };
-        if !node::drain_until_empty(context, &node.id, drain, &wait).await? {
+        // The managers do not know which command asks.
+        let with_own_command = |mut failure: Failure| {
+            failure.message = failure.message.replace("cluster leave --force", &format!("machine rm {name} --force"));
+            failure
+        };
+        if !node::drain_until_empty(context, &node.id, drain, &wait).await.map_err(with_own_command)? {
             return Err(Failure::failed(format!("interrupted before {name} was empty, so nothing was removed"))
                 .with_hint("repeat the command to continue"));
         }

@@ -74,7 +74,7 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
         let tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
         if tasks.iter().max_by_key(|task| task.attempt).is_some_and(|task| task.state == TaskState::Complete.as_str()) {
             print_stderr(&format!(
-                "warning: {0} has completed with the earlier data of {volume}; if the new data needs it, run `goatctl {1} {0}`",
+                "warning: {0} has completed, and does not run again by itself; if {volume} gets data that needs it, run `goatctl {1} {0}`",
                 spec.name,
                 if spec.job.is_some() { "job run" } else { "service restart" }
             ));
