@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::changed_mounts::{self, KnownData};
+use super::confirmation;
 use super::images::ImageResolver;
 use super::second_writers;
 use super::service::{converge, get};
@@ -132,7 +133,11 @@ async fn update_with_retries(
             && let (Ok(old), Ok(new)) = (spec_of(Some(&seen)), spec_of(Some(&wanted)))
         {
             let risks = changed_mounts::image_data_risks(&context.client, &old, &new).await?;
-            changed_mounts::accept(&risks, patch.force, "if this is what you want, add --force")?;
+            risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
+            // Released scripts rely on such an update, so only a person is asked.
+            if !risks.is_empty() && confirmation::can_ask() && !confirmation::agrees("Update the service anyway?")? {
+                return Err(Failure::failed("nothing was changed: not confirmed"));
+            }
             changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
             changed_mounts::warn_about_scale_down(&context.client, &old, new.replicas()).await;
         }

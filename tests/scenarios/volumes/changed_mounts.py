@@ -277,11 +277,14 @@ def test_an_old_volume_replaces_that_of_an_image_only_after_an_import(cluster: C
     project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {}})
     loss = "its files are deleted with the volume of its image"
     expect(project.refusal(), loss)
-    expect(cluster.refusal("service", "update", name, "--mount", f"{volume}:/data"), loss)
     cluster.goatctl("cp", f"{name}.1:/data", directory / "saved")
     cluster.goatctl("volume", "import", volume, directory / "saved", "--owner", "0:0", "--force")
     project.apply()
     assert project.inside("db", "cat /data/db") == "row"
+    cluster.goatctl("service", "update", name, "--mount-rm", "/data", "--monitor", "0")
+    updated = cluster.attempt("service", "update", name, "--mount", f"{volume}:/data", "--monitor", "0")
+    assert updated.returncode == 0, updated.stderr
+    expect(updated.stderr, loss)
 
 
 def test_a_corrected_target_does_not_delete_the_files_in_the_volume_of_the_image(cluster: Cluster, project: Project) -> None:
