@@ -5,7 +5,8 @@ use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::{FileKind, NodeId, TransferId};
 use goat_core::state::command::{Action, FileChange};
-use goat_core::volumes::transfers::{RETURN_WAIT_MS, TransferReport, plan_report, plan_timed};
+use goat_core::volumes::schedules::RETURN_WAIT_MS;
+use goat_core::volumes::transfers::{TransferReport, plan_report, plan_timed};
 
 use super::{DB, SOURCE, TRANSFER, advance_to, lose, phase, report, running};
 use crate::notices::{announce, set_webhook, waiting};
