@@ -281,7 +281,12 @@ def test_an_old_volume_replaces_that_of_an_image_only_after_an_import(cluster: C
     cluster.goatctl("volume", "import", volume, directory / "saved", "--owner", "0:0", "--force")
     project.apply()
     assert project.inside("db", "cat /data/db") == "row"
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
     cluster.goatctl("service", "update", name, "--mount-rm", "/data", "--monitor", "0")
+    expect(cluster.refusal("service", "rollback", name), loss)
+    restored = cluster.attempt("operator", "snapshot", "restore", directory / "snapshot", name, "--yes")
+    assert restored.returncode == 1
+    expect(restored.stdout + restored.stderr, loss)
     updated = cluster.attempt("service", "update", name, "--mount", f"{volume}:/data", "--monitor", "0")
     assert updated.returncode == 0, updated.stderr
     expect(updated.stderr, loss)

@@ -345,3 +345,16 @@ fn neither_a_failure_nor_a_cancel_of_the_last_phase_hides_a_small_backup() {
         assert_eq!(leader.state.backups_of("data").expect("it is set").shrinkage(), shrinkage);
     }
 }
+
+#[test]
+fn a_dump_by_hand_does_not_stand_for_a_scheduled_backup_of_files() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let id = send(&mut leader, BackupMethod::Pause, 10);
+    finish(&mut leader, id, TransferProgress::default(), Err("locked".into()));
+    let before = leader.state.backups_of("data").expect("it is set").clone();
+    let id = send(&mut leader, BackupMethod::Dump { command: vec!["part".into()], service: String::new() }, 11);
+    finish(&mut leader, id, TransferProgress::default(), Ok(()));
+    let after = leader.state.backups_of("data").expect("it is set");
+    assert_eq!(after.last, before.last);
+    assert!(after.failure.is_some());
+}

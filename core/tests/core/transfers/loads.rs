@@ -1,6 +1,6 @@
 //! Other services wait for a load that they would spoil.
 
-use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{Mode, RestartCondition, ServiceId, ServiceSpec};
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{blocker, command_task};
@@ -179,4 +179,24 @@ fn a_step_does_not_start_after_a_failed_load_until_another_load_or_a_restart() {
         leader.run_workers();
         assert_eq!(leader.picture(step), ["1 running w1"]);
     }
+}
+
+#[test]
+fn a_step_waits_after_a_failed_load_however_many_transfers_follow() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    let step = start_step(&mut leader);
+    leader.advance_clock(1_000);
+    report(&mut leader, Err("syntax error".into()));
+    for number in 0..=KEPT_TRANSFERS as u64 {
+        let id = goat_core::model::TransferId::from_bits(100 + number);
+        let work = TransferWork::Import { overwrites: false };
+        leader.advance_clock(1);
+        leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["other".into()], SOURCE, work)));
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id }));
+    }
+    leader.run_workers();
+    assert_eq!(leader.picture(step), ["1 pending -"]);
+    assert!(leader.state.transfer(TRANSFER).is_some());
+    assert_eq!(leader.state.transfers().count(), KEPT_TRANSFERS);
 }

@@ -68,3 +68,11 @@ fn a_relative_device_is_refused_unless_its_volume_exists() {
     let target = Target { data: ["s_v".to_owned()].into(), ..Target::default() };
     assert!(load_in(Path::new("/srv/s"), text, target).expect("it is valid").1.concat().contains("is /x of the node"));
 }
+
+#[test]
+fn a_link_that_had_another_inner_directory_follows_its_target() {
+    let b = "volumes: ['./up:/b:ro']";
+    let (mut first, _) = load_pair("./d:/a", b, Target::default());
+    first.services[1].spec.mounts[0].subpath = "earlier".into();
+    assert_eq!(load_pair("./d:/a", b, running(&first)).0.services[1].spec.mounts[0].subpath, "up");
+}
