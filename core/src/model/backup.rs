@@ -177,10 +177,9 @@ impl BackupSettings {
         self.schedule.is_some() || !self.stack.is_empty()
     }
 
-    /// Whether a backup by hand is a dump that the stored load command may not be meant for.
+    /// Whether a backup by hand is a dump that the schedule or stack would not make. It may have only a part of the data.
     pub fn keeps_other_dump(&self, by_hand: &BackupMethod) -> bool {
-        let is_dump = |method: &BackupMethod| matches!(method, BackupMethod::Dump { .. });
-        self.are_lasting() && is_dump(&self.method) && is_dump(by_hand) && self.method != *by_hand
+        self.are_lasting() && matches!(by_hand, BackupMethod::Dump { .. }) && self.method != *by_hand
     }
 }
 

@@ -252,7 +252,10 @@ impl Catalogue {
                 backup.id, backup.time, rival.id, rival.time
             ));
         }
-        if backup.has_other_command && id.is_empty() {
+        // Next to backups of files, a load can mean no other series.
+        let mut regular = backups.iter().filter(|it| !it.has_other_command);
+        let is_only_choice = wanted.is_dump && regular.all(|it| !it.is_dump);
+        if backup.has_other_command && id.is_empty() && !is_only_choice {
             let regular = backups
                 .iter()
                 .rfind(|it| it.life == backup.life && !it.has_other_command && self.larger_before(it).is_none());

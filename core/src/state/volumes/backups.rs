@@ -251,7 +251,9 @@ pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
         put(apply, row);
     }
     if earlier_bytes > 0 {
-        notices::notify(apply, NoticeKind::BackupShrunk, volume, shrunk_text(volume, total_bytes, earlier_bytes));
+        let recorded = row_of_store(apply, volume, settings).and_then(|row| row.shrinkage());
+        let (size_bytes, earlier_bytes) = recorded.unwrap_or((total_bytes, earlier_bytes));
+        notices::notify(apply, NoticeKind::BackupShrunk, volume, shrunk_text(volume, size_bytes, earlier_bytes));
     }
 }
 
