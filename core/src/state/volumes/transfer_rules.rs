@@ -99,6 +99,17 @@ impl State {
         })
     }
 
+    /// Whether an ended load keeps a step pending, so that its row must stay.
+    pub(super) fn holds_step(&self, row: &Transfer) -> bool {
+        if row.work.kind() != TransferKind::Load {
+            return false;
+        }
+        let services = self.services_mounting(&row.volumes[0]);
+        let mut tasks =
+            services.flat_map(|it| self.slots(it.id).filter_map(move |(slot, _)| self.incumbent(it.id, slot)));
+        tasks.any(|task| task.node.is_none() && self.failed_load_before(task).is_some_and(|load| load.id == row.id))
+    }
+
     /// Returns the tasks in which the command of a load may be running.
     pub(crate) fn tasks_loading<'a>(&'a self, row: &'a Transfer) -> impl Iterator<Item = &'a Task> {
         self.tasks_mounting(&row.volumes).filter(move |task| {

@@ -369,11 +369,12 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     let has_volumes = apply.state.is_in_place(&row);
     write(apply, row);
     successors::release(apply, &released, has_volumes);
-    let ended = &mut apply.state.transfers.ended;
+    let ended = &apply.state.transfers.ended;
     if ended.len() > KEPT_TRANSFERS
-        && let Some(oldest) = ended.values().min_by_key(|row| row.phase_since_ms).map(|row| row.id)
+        && let Some(oldest) =
+            ended.values().min_by_key(|row| (apply.state.holds_step(row), row.phase_since_ms)).map(|row| row.id)
     {
-        ended.remove(&oldest);
+        apply.state.transfers.ended.remove(&oldest);
         apply.delete(Key::Transfer(oldest));
     }
 }
