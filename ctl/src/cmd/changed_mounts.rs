@@ -315,7 +315,7 @@ fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLos
     let remedy = if is_local_volume(mount, after) {
         format!(
             "{first} run `goatctl cp {name}.1:{path} ./{source}` where ./{source} does not exist yet, and `goatctl volume import \
-             {source} ./{source} --owner UID:GID --to NODE` with the user and the node of that task; if the volume {source} exists \
+             {source} ./{source} --owner UID:GID --to NODE` as an admin, with the user and the node of that task; if the volume {source} exists \
              already, use a new name there and in the mount"
         )
     } else {

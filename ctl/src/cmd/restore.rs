@@ -63,7 +63,14 @@ pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> 
     let specs: Vec<_> = changes.iter().filter_map(|change| change.spec.as_deref()).collect();
     let mut dependencies = Dependencies::find(context, &saved, &specs, unlock_key_file).await?;
     dependencies.files.extend(versions.missing.iter().cloned());
-    let proposal = Proposal { risks: risks(&undo, &saved_volumes, &cluster), undo, dependencies };
+    let mut risks = risks(&undo, &saved_volumes, &cluster);
+    for change in &changes {
+        let now = cluster.services.iter().find(|now| now.id == change.id && !now.removed);
+        if let Some((now, saved)) = now.zip(change.spec.as_deref()) {
+            risks.extend(super::changed_mounts::image_data_risks(&context.client, &now.spec, saved).await?);
+        }
+    }
+    let proposal = Proposal { risks, undo, dependencies };
     if !context.out.is_json() {
         show(context, &restore.file, &head, &proposal)?;
         versions.lines().try_for_each(|line| context.out.line(format_args!("  {line}")))?;
