@@ -56,8 +56,10 @@ fn has_own_data(one: &ProjectPath<'_>, direct: &Path, service: &str, context: &C
         let is_joined = spec.mounts.iter().any(|mount| {
             let Ok(rest) = Path::new(&mount.target).strip_prefix(target) else { return false };
             let path = direct.join(rest);
-            path.ancestors()
-                .any(|dir| dir.join(&mount.subpath) == path && volumes_of(dir, context).contains(&mount.source))
+            // A link may have led to another directory of the volume. `apply` compares the two mounts later.
+            path.ancestors().any(|dir| {
+                (dir == path || !mount.subpath.is_empty()) && volumes_of(dir, context).contains(&mount.source)
+            })
         });
         let is_mounted =
             spec.mounts.iter().any(|it| it.target == *target) || spec.files.iter().any(|it| it.target == *target);
