@@ -202,6 +202,35 @@ def test_a_cancelled_load_changes_nothing_later(cluster: Cluster, directory: Pat
     assert rows_of(cluster) == "saved rows"
 
 
+@pytest.mark.full
+def test_an_agent_that_stops_ends_its_load(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "saved rows")
+    back_up(cluster, *store_flags(directory), *DUMP, "--load", "sh -c 'echo $$ >/data/load; sleep 600; cat >/data/db'")
+    cluster.goatctl("volume", "restore", "data", "--force", "--detach")
+    marker = cluster.files("data") / "load"
+    process = wait_until("the load runs", lambda: marker.exists() and marker.read_text().strip())
+    node = cluster.node_of("data")
+    cluster.testcluster("stop", node)
+    cluster.testcluster("start", node)
+    wait_until("the agent is back", lambda: cluster.attempt("exec", "db.1", "true").returncode == 0)
+    assert cluster.goatctl("exec", "db.1", "sh", "-c", f"cat /proc/{process}/cmdline || true") == ""
+    wait_until("the load has failed", lambda: "interrupted" in cluster.goatctl("volume", "transfers"))
+
+
+@pytest.mark.full
+def test_a_health_check_does_not_stop_a_task_during_its_load(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "saved rows")
+    check = "[ ! -e /data/locked ] || { echo >>/data/locked; false; }"
+    cluster.goatctl("service", "update", "db", "--health-cmd", check, "--health-interval", "500ms", "--health-retries", "2", "--monitor", "0")
+    (task,) = cluster.running("db")
+    load = "touch /data/locked; until [ $(wc -l </data/locked) -ge 5 ]; do sleep 0.1; done; rm /data/locked; cat >/data/db"
+    back_up(cluster, *store_flags(directory), *DUMP, "--load", f"sh -c '{load}'")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert [it["id"] for it in cluster.running("db")] == [task["id"]]
+    (cluster.files("data") / "locked").touch()
+    wait_until("the check counts again", lambda: task["id"] not in [it["id"] for it in cluster.running("db")])
+
+
 def test_a_restore_spares_a_copy_that_is_newer_than_its_backup(cluster: Cluster, directory: Path) -> None:
     create_database(cluster, "saved rows")
     back_up(cluster, *store_flags(directory), "--pause")
