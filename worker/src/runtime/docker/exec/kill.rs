@@ -5,6 +5,7 @@
 //! server, a command is therefore interrupted as by Ctrl-C, and each process is left to its own parent. A client then also cancels
 //! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -15,13 +16,15 @@ use procfs::process::{Process, Stat, all_processes};
 use crate::runtime::docker::daemon::proc_scan::container_processes;
 
 const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
+/// These give their command another session, and answer an interrupt by killing it.
+const USER_SWITCHES: [&str; 2] = ["su", "runuser"];
 /// The time after which the processes without children are killed.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 /// The time after which all processes are killed.
 const UNWIND_LIMIT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 
-/// Kills a process and its group if it belongs to the container. Returns whether it did. Blocks.
+/// Kills a process and its [groups](groups_of) if it belongs to the container. Returns whether it did. Blocks.
 pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
     let cgroups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
     if container.is_empty() || !cgroups.contains(container) {
@@ -32,7 +35,32 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
     if getpgid(Some(pid)) != Ok(pid) {
         return kill(pid, Signal::SIGKILL).is_ok();
     }
-    (has_postgres(container) && unwind(pid)) || killpg(pid, Signal::SIGKILL).is_ok()
+    let groups = groups_of(pid, &processes().unwrap_or_default());
+    if has_postgres(container) && unwind(pid, &groups) {
+        return true;
+    }
+    groups.iter().filter(|group| killpg(Pid::from_raw(**group), Signal::SIGKILL).is_ok()).count() > 0
+}
+
+/// Includes the children that their parents have yet to reap. With cgroup v1, they are not among those of the container.
+fn processes() -> Option<Vec<Stat>> {
+    Some(all_processes().ok()?.filter_map(|it| it.ok()?.stat().ok()).collect())
+}
+
+/// Returns the process groups of a command. Programs such as `timeout` and `su` make their own.
+/// A daemon and the jobs of a shell with a terminal are meant to outlive it.
+fn groups_of(leader: Pid, all: &[Stat]) -> BTreeSet<i32> {
+    let mut groups = BTreeSet::from([leader.as_raw()]);
+    let mut unvisited: Vec<&Stat> = all.iter().filter(|it| it.pid == leader.as_raw() && it.tty_nr == 0).collect();
+    while let Some(parent) = unvisited.pop() {
+        for child in all.iter().filter(|it| it.ppid == parent.pid) {
+            if child.session == parent.session || USER_SWITCHES.contains(&parent.comm.as_str()) {
+                groups.insert(child.pgrp);
+                unvisited.push(child);
+            }
+        }
+    }
+    groups
 }
 
 fn has_postgres(container: &str) -> bool {
@@ -47,18 +75,18 @@ fn has_postgres(container: &str) -> bool {
 }
 
 /// Ends the processes of a command, children before their parents. Returns whether all have ended.
-fn unwind(leader: Pid) -> bool {
-    if killpg(leader, Signal::SIGINT).is_err() {
-        return false;
+fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
+    let Some(all) = processes() else { return false };
+    for member in all.iter().filter(|it| groups.contains(&it.pgrp) && !USER_SWITCHES.contains(&it.comm.as_str())) {
+        let _ = kill(Pid::from_raw(member.pid), Signal::SIGINT);
     }
     // A shell with a terminal gives its foreground job another group.
-    let is_member = |it: &Stat| it.session == leader.as_raw() && (it.pgrp == it.session || it.pgrp == it.tpgid);
+    let is_member = |it: &Stat| groups.contains(&it.pgrp) || (it.session == leader.as_raw() && it.pgrp == it.tpgid);
     let started = Instant::now();
     while started.elapsed() < UNWIND_LIMIT {
         std::thread::sleep(POLL);
-        // A child that its parent has yet to reap counts, too. With cgroup v1, it is no longer among those of the container.
-        let Ok(all) = all_processes() else { return false };
-        let members: Vec<Stat> = all.filter_map(|it| it.ok()?.stat().ok()).filter(is_member).collect();
+        let Some(all) = processes() else { return false };
+        let members: Vec<Stat> = all.into_iter().filter(is_member).collect();
         if members.is_empty() {
             return true;
         }
@@ -69,4 +97,35 @@ fn unwind(leader: Pid) -> bool {
         }
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(name: &str, pid: i32, parent: i32, session: i32) -> Stat {
+        let mut stat = Process::myself().and_then(|own| own.stat()).expect("it runs");
+        stat.comm = name.into();
+        stat.pid = pid;
+        stat.pgrp = pid;
+        stat.ppid = parent;
+        stat.session = session;
+        stat.tty_nr = 0;
+        stat
+    }
+
+    #[test]
+    fn a_command_includes_what_timeout_and_su_run_but_no_daemon_and_no_job_of_a_terminal() {
+        let mut all = [
+            process("sh", 10, 1, 10),
+            process("timeout", 11, 10, 10),
+            process("su", 12, 11, 10),
+            process("psql", 13, 12, 13),
+            process("daemon", 14, 10, 14),
+            process("postgres", 15, 1, 15),
+        ];
+        assert_eq!(groups_of(Pid::from_raw(10), &all), BTreeSet::from([10, 11, 12, 13]));
+        all[0].tty_nr = 1;
+        assert_eq!(groups_of(Pid::from_raw(10), &all), BTreeSet::from([10]));
+    }
 }
