@@ -156,7 +156,7 @@ async fn shut_down(
 ) -> Result<(), Error> {
     info!("goat-worker is stopping; its tasks keep running");
     tasks.stop(STOP_TIMEOUT).await;
-    transfers.end_pauses().await;
+    transfers.shut_down().await;
     if let Err(Error::Removed { node, .. }) = outcome {
         fence.end_exemptions();
         api_socket::remove(node);

@@ -68,8 +68,8 @@ const RETRY: Backoff = Backoff::new(20, 2_000);
 const HOLD_PATIENCE: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_millis(goat_core::volumes::transfers::NODE_WAIT_MS);
 const CLEAN_UP_RETRY: Duration = Duration::from_secs(5);
-/// Time for which a stopping agent waits for the end of its pauses.
-const THAW_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a stopping agent waits for the end of its pauses, and for that of its commands.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for which an upload waits for the order of its import.
 const ORDER_WAIT: Duration = Duration::from_secs(30);
 /// Interrupted processes of restic that may wait for their end.
@@ -164,7 +164,7 @@ impl Transfers {
     /// Carries out orders. Never returns.
     pub async fn run(self, runtimes: Runtimes, identity: Arc<Identity>, peers: Connector) {
         let (abandoned, to_end) = mpsc::channel(MAX_ABANDONED);
-        let (abandoned_commands, to_kill) = mpsc::channel(MAX_ABANDONED);
+        let abandoned_commands = commands::KillQueue::new(MAX_ABANDONED);
         let Some(machine) = runtimes
             .get(Driver::Docker)
             .and_then(|runtime| Machine::new(runtime.clone(), identity, peers, abandoned, abandoned_commands))
@@ -177,16 +177,19 @@ impl Transfers {
             self.run_jobs(machine, &has_ended_job),
             self.clean_up(machine, &has_ended_job),
             restic::end_abandoned(machine, to_end),
-            commands::kill_abandoned(to_kill)
+            machine.abandoned_commands.run()
         );
     }
 
-    /// Thaws the tasks that backups have paused. [`Self::run`] must have been dropped: that ends restic, so that no backup of a
-    /// thawed task is saved or reported.
-    pub async fn end_pauses(&self) {
+    /// Thaws the tasks that backups have paused, and kills dumps and loads. [`Self::run`] must have been dropped: that ends restic,
+    /// so that no backup of a thawed task is saved or reported.
+    pub async fn shut_down(&self) {
         let Some(machine) = self.machine.get() else { return };
-        if !matches!(tokio::time::timeout(THAW_TIMEOUT, pauses::end(machine, |_| true)).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(SHUTDOWN_TIMEOUT, pauses::end(machine, |_| true)).await, Ok(Ok(()))) {
             warn!("a task may stay paused until the next agent starts");
+        }
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, machine.abandoned_commands.finish()).await.is_err() {
+            warn!("the command of a dump or a load may go on");
         }
     }
 

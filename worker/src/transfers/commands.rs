@@ -1,7 +1,7 @@
 //! Kills the dump or load command of a transfer that ends before it. Docker leaves a command running when its streams close, and a load
 //! would replace the data after its cancellation.
 
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tracing::warn;
 
 use crate::runtime::{self, AttachedCommand};
@@ -39,9 +39,30 @@ impl Drop for TransferCommand {
     }
 }
 
-/// Never returns while the machine exists.
-pub(super) async fn kill_abandoned(mut commands: mpsc::Receiver<AttachedCommand>) {
-    while let Some(mut command) = commands.recv().await {
-        command.control.kill().await;
+/// The commands that wait to be killed. The queue outlives the jobs, which end first when the agent stops.
+#[derive(Debug)]
+pub(super) struct KillQueue {
+    pub sender: mpsc::Sender<AttachedCommand>,
+    receiver: Mutex<mpsc::Receiver<AttachedCommand>>,
+}
+
+impl KillQueue {
+    pub fn new(capacity: usize) -> Self {
+        let (sender, receiver) = mpsc::channel(capacity);
+        Self { sender, receiver: Mutex::new(receiver) }
+    }
+
+    /// Kills each command that arrives. Returns only if the queue is closed and empty.
+    pub async fn run(&self) {
+        let mut commands = self.receiver.lock().await;
+        while let Some(mut command) = commands.recv().await {
+            command.control.kill().await;
+        }
+    }
+
+    /// Kills the commands that are left. [`Self::run`] must have been dropped.
+    pub async fn finish(&self) {
+        self.receiver.lock().await.close();
+        self.run().await;
     }
 }

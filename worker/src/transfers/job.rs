@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
-use super::commands::TransferCommand;
+use super::commands::{KillQueue, TransferCommand};
 pub(super) use super::error::Error;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
-use crate::runtime::{AttachedCommand, LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
+use crate::runtime::{LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
 use crate::task::TaskMeta;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -48,7 +48,7 @@ pub(super) struct Machine {
     pub peers: Connector,
     /// Takes the processes of restic that are interrupted.
     pub abandoned: mpsc::Sender<Abandoned>,
-    abandoned_commands: mpsc::Sender<AttachedCommand>,
+    pub abandoned_commands: KillQueue,
     /// The output of `restic version` when a store was last opened.
     pub restic_version: Mutex<Option<String>>,
 }
@@ -60,7 +60,7 @@ impl Machine {
         identity: Arc<Identity>,
         peers: Connector,
         abandoned: mpsc::Sender<Abandoned>,
-        abandoned_commands: mpsc::Sender<AttachedCommand>,
+        abandoned_commands: KillQueue,
     ) -> Option<Self> {
         runtime.volume_data().is_some().then_some(Self {
             runtime,
@@ -184,7 +184,7 @@ impl Machine {
 
     pub async fn start_command(&self, task: &TaskMeta, argv: Vec<String>) -> Result<TransferCommand, Error> {
         let command = UserCommand { argv, ..UserCommand::default() };
-        Ok(TransferCommand::new(self.runtime.attach(task, &command).await?, self.abandoned_commands.clone()))
+        Ok(TransferCommand::new(self.runtime.attach(task, &command).await?, self.abandoned_commands.sender.clone()))
     }
 }
 
