@@ -54,10 +54,10 @@ impl HealthProber {
         loop {
             tokio::time::sleep_until(self.next).await;
             let began = Instant::now();
-            let was_paused = self.target.is_paused();
+            let was_in_transfer = self.target.is_in_transfer();
             let outcome = match self.target.probe(&self.check).await {
-                ProbeOutcome::Failed(_) if was_paused || self.target.is_paused() => {
-                    ProbeOutcome::Unknown("a backup has paused it".into())
+                ProbeOutcome::Failed(_) if was_in_transfer || self.target.is_in_transfer() => {
+                    ProbeOutcome::Unknown("a backup has paused it, or a load runs in it".into())
                 }
                 outcome => outcome,
             };

@@ -37,9 +37,11 @@ impl ProbeTarget {
         &self.meta
     }
 
-    /// Whether a backup has paused the task.
-    pub(super) fn is_paused(&self) -> bool {
-        self.runtime.volume_data().is_some_and(|data| data.has_paused(self.meta.task))
+    /// Whether a backup has paused the task, or a load runs in it.
+    pub(super) fn is_in_transfer(&self) -> bool {
+        self.runtime
+            .volume_data()
+            .is_some_and(|data| data.has_paused(self.meta.task) || data.is_loading(self.meta.task))
     }
 
     pub(super) async fn probe(&mut self, check: &HealthCheck) -> ProbeOutcome {

@@ -85,6 +85,8 @@ pub struct DockerRuntime {
     stop_signalled: Mutex<BTreeSet<String>>,
     /// The tasks that a backup has paused.
     pauses: Mutex<pauses::Pauses>,
+    /// The tasks that are loading a dump.
+    loading: Mutex<Vec<std::sync::Weak<TaskId>>>,
     /// Whether the daemon's release can deadlock, as of the last ping.
     can_deadlock: AtomicBool,
     /// The tasks' own containers. Their names are not reliable: somebody may have given one to another container.
@@ -119,6 +121,7 @@ impl DockerRuntime {
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
             pauses: Mutex::default(),
+            loading: Mutex::default(),
             can_deadlock: AtomicBool::new(false),
             container_ids: Mutex::default(),
             daemon_info: OnceCell::new(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
@@ -100,4 +101,9 @@ pub trait VolumeData: Send + Sync {
 
     /// Whether [`Self::set_paused`] has paused the task. It then neither counts as unhealthy nor as hanging.
     fn has_paused(&self, task: TaskId) -> bool;
+
+    /// Marks a task as loading a dump until the result is dropped. A load locks tables, so failed health probes do not count then.
+    fn mark_loading(&self, task: TaskId) -> Arc<TaskId>;
+
+    fn is_loading(&self, task: TaskId) -> bool;
 }

@@ -90,6 +90,7 @@ async fn pass(
     if has_count {
         argv.splice(..0, ["sh", "-c", COUNTING_SCRIPT, "sh"].map(String::from));
     }
+    let _loading = job.machine.volumes().mark_loading(task.task);
     let mut command = job.machine.start_command(task, argv).await?;
     let streams = command.streams();
     let write = async {

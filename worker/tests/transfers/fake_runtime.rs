@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::{ClusterId, Driver, LifeId, TaskId, TransferId};
@@ -126,6 +127,14 @@ impl VolumeData for FakeRuntime {
 
     async fn set_paused(&self, _: TaskId, _: &str, _: bool) -> Result<(), Error> {
         no_tasks()
+    }
+
+    fn mark_loading(&self, task: TaskId) -> Arc<TaskId> {
+        Arc::new(task)
+    }
+
+    fn is_loading(&self, _: TaskId) -> bool {
+        false
     }
 
     fn has_paused(&self, _: TaskId) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{
@@ -202,5 +203,17 @@ impl VolumeData for DockerRuntime {
 
     fn has_paused(&self, task: TaskId) -> bool {
         self.pauses.lock().contains(task)
+    }
+
+    fn mark_loading(&self, task: TaskId) -> Arc<TaskId> {
+        let mark = Arc::new(task);
+        let mut marks = self.loading.lock();
+        marks.retain(|other| other.strong_count() > 0);
+        marks.push(Arc::downgrade(&mark));
+        mark
+    }
+
+    fn is_loading(&self, task: TaskId) -> bool {
+        self.loading.lock().iter().any(|mark| mark.upgrade().is_some_and(|id| *id == task))
     }
 }
