@@ -156,3 +156,17 @@ fn a_confirmed_backup_ends_a_disagreement_about_the_life() {
     assert_eq!(life(), Some(begun));
     assert_eq!(run_order(&node, "copying", begun, true), "");
 }
+
+#[test]
+fn a_new_cluster_does_not_save_the_copy_that_a_move_of_the_former_one_has_left() {
+    let scenario = Scenario::new(Kind::Restore, true);
+    let node = &scenario.target;
+    let former = ClusterId::from_bits(1);
+    node.identity.join(ClusterId::from_bits(2)).expect("it is in no cluster");
+    let first_use = json!({ "version": 1, "cluster": former, "node": NodeId::from_bits(8), "fencing_token": 10 });
+    fs::write(record_path(node).with_file_name("goat-first-use.json"), first_use.to_string()).expect("written");
+    let tags = [format!("cluster={former}"), format!("node={}", NodeId::from_bits(9)), "use=11".into()];
+    let list = json!([{ "id": "other", "time": "2020-01-01T00:00:00Z", "tags": tags }]);
+    fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
+    assert_eq!(run_phase(node, "preparing"), empty_start_text("db"));
+}

@@ -30,16 +30,18 @@ pub(super) async fn count_backup(job: &Job<'_>, name: &str, origin: &Origin<'_>)
 pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlier: &[Snapshot]) -> Result<(), Error> {
     let volumes = job.machine.volumes();
     let Some(volume) = volumes.find_volume(name).await? else { return Ok(()) };
-    let cluster = origin.cluster.clone();
-    let (copy, first_use) = blocking(move || Ok((volume.copy_record(), volume.first_use(&cluster)))).await?;
     // A rehearsal in another cluster may run on a clone of this disk.
     let own: Vec<&Snapshot> = earlier.iter().filter(|it| it.is_continued_by(origin)).collect();
+    // A new cluster on an old machine may have found the copy that a move of the former one had left.
+    let newest = own.last().copied().or_else(|| earlier.iter().rfind(|it| it.stored().life == origin.life));
+    let cluster = newest.map(|it| it.stored().cluster).unwrap_or_default();
+    let (copy, first_use) = blocking(move || Ok((volume.copy_record(), volume.first_use(&cluster)))).await?;
     // A confirmation also holds if the node could record nothing.
     let last_confirmed = own.iter().rposition(|it| it.stored().is_confirmed).unwrap_or(0);
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
     let id = copy.as_ref().map_or("", |copy| copy.id.as_str());
-    let later = backup_of_later_copy(&own, first_use, id, origin.node);
+    let later = backup_of_later_copy(newest.as_slice(), first_use, id, origin.node);
     let Some(newer) = ahead.or(later) else {
         return Ok(());
     };
