@@ -39,7 +39,12 @@ pub(super) fn find<'a>(state: &'a State, node: &Node, found: &FoundVolume) -> Op
     if own.is_some_and(|row| row.last_use.0 > 0 || has_life(row)) {
         return None;
     }
-    gone.filter(has_name).max_by_key(|row| (has_life(row), row.last_use, !row.is_spare))
+    // A copy that lacks both the last task and the life of a row is on an earlier machine of that name. It gets a row of its own.
+    let is_newer = |row: &&Volume| {
+        let is_other_life = found.life.is_some() && !has_life(row) && found.life != row.former_life;
+        found.creator.is_some() && is_other_life && found.last_use < row.last_use
+    };
+    gone.filter(|row| has_name(row) && !is_newer(row)).max_by_key(|row| (has_life(row), row.last_use, !row.is_spare))
 }
 
 impl State {

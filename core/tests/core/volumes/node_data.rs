@@ -3,7 +3,7 @@
 use goat_core::codec::FORMAT;
 use goat_core::model::validate::{data_warnings, validate_writers};
 use goat_core::model::volume::{self, FoundVolume, MAX_REPORTED};
-use goat_core::model::{Mode, Mount, NodeId, OnDisconnect, ServiceSpec, TaskState, UpdateOrder};
+use goat_core::model::{LifeId, Mode, Mount, NodeId, OnDisconnect, ServiceSpec, TaskState, UpdateOrder, Version};
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::Action;
 use goat_core::state::required_data;
@@ -243,4 +243,19 @@ fn a_volume_counts_as_mounted_until_the_update_that_removes_the_mount_has_finish
     leader.run_workers();
     leader.run_workers_after(60_000);
     assert_eq!(leader.state.services_mounting("pg").count(), 0);
+}
+
+#[test]
+fn an_older_copy_does_not_take_over_the_row_of_a_later_machine_with_its_name() {
+    let (mut leader, later) = running(mounting("pg", 1));
+    lose(&mut leader, later);
+    let node = join_as(&mut leader, later);
+    let creator = Some(NodeId::from_bits(77));
+    let life = Some(LifeId::from_bits(77));
+    let found = FoundVolume { name: "pg".into(), creator, life, last_use: Version(1), ..Default::default() };
+    leader.done(Action::ReportVolumes { node, found: vec![found] });
+    leader.settle();
+    assert!(leader.state.volumes().get("pg", later).is_some_and(|row| !row.is_spare));
+    assert!(leader.state.volumes().get("pg", node).is_some_and(|row| row.is_spare));
+    assert_eq!(leader.newest(DB, 1).node, None);
 }
