@@ -66,8 +66,14 @@ impl DockerError {
             Self::Response { message, .. } => {
                 let lower = message.to_lowercase();
                 let matches = |phrases: &&[&str]| phrases.iter().any(|phrase| lower.contains(phrase));
-                let reason =
-                    table.iter().find(|(phrases, _)| matches(phrases)).map_or(otherwise, |(_, reason)| *reason);
+                let reason = match table.iter().find(|(phrases, _)| matches(phrases)) {
+                    // Docker has the same words for a missing program and for the missing device of a volume.
+                    Some((_, FailureReason::CommandNotFound)) if lower.contains("failed to mount local volume") => {
+                        FailureReason::MountMissing
+                    }
+                    Some((_, reason)) => *reason,
+                    None => otherwise,
+                };
                 Error::failed(reason, message)
             }
         }
@@ -139,7 +145,6 @@ const START_REASONS: &[(&[&str], FailureReason)] = &[
     (&["executable file not found", "no command specified"], FailureReason::CommandNotFound),
     (&["bind source path does not exist", "invalid mount config", "adding custom device"], FailureReason::MountMissing),
     (&["permission denied"], FailureReason::PermissionDenied),
-    (&["failed to mount local volume"], FailureReason::MountMissing),
     (&["no such file or directory"], FailureReason::CommandNotFound),
 ];
 
@@ -226,6 +231,10 @@ mod tests {
             (
                 "failed to mount local volume: mount /x:/v/_data, flags: 0x1000: no such file or directory",
                 "mount-missing",
+            ),
+            (
+                "failed to mount local volume: mount :/x:/v/_data, data: addr=192.0.2.1: connection refused",
+                "start-failed",
             ),
             ("something new", "start-failed"),
         ];
