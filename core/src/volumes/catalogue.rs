@@ -253,8 +253,8 @@ impl Catalogue {
             ));
         }
         // Next to backups of files, a load can mean no other series.
-        let mut regular = backups.iter().filter(|it| !it.has_other_command);
-        let is_only_choice = wanted.is_dump && regular.all(|it| !it.is_dump);
+        let last_regular = self.0.iter().rfind(|it| it.life == backup.life && !it.has_other_command);
+        let is_only_choice = wanted.is_dump && last_regular.is_none_or(|it| !it.is_dump);
         if backup.has_other_command && id.is_empty() && !is_only_choice {
             let regular = backups
                 .iter()

@@ -171,6 +171,15 @@ fn dumps_with_another_command_are_a_series_of_their_own() {
 }
 
 #[test]
+fn a_load_takes_the_dump_by_hand_once_the_schedule_saves_files() {
+    let dump = |time| StoredBackup { is_dump: true, ..backup(time, 100) };
+    let by_hand = StoredBackup { has_other_command: true, ..dump("2027-01-01T03") };
+    let catalogue = Catalogue(vec![dump("2027-01-01T01"), backup("2027-01-01T02", 100), by_hand.clone()]);
+    let wanted = Wanted { volume: "data", id: "", cluster: "own", life: Some(FIRST), is_dump: true };
+    assert_eq!(catalogue.choose(wanted), Ok(&by_hand));
+}
+
+#[test]
 fn a_dump_by_hand_displaces_none_of_another_command() {
     let dump =
         |time, sum| StoredBackup { is_dump: true, is_extra: true, command_checksum: Some(sum), ..backup(time, 100) };
