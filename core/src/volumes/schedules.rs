@@ -30,6 +30,7 @@ fn is_backing_off(state: &State, row: &VolumeBackups, now_ms: u64) -> bool {
         let was_copying = row.incomplete.contains(&last.id) || state.format() < LIVES_FORMAT;
         last.phase == TransferPhase::Failed
             && was_copying
+            && !last.progress.is_lost
             && state.services_mounting(&row.volume).any(|service| state.slots(service.id).next().is_some())
             && last.started_at_ms + LONG_FAILURE_MS <= last.phase_since_ms
             && now_ms < last.phase_since_ms + FAILURE_BACKOFF_MS
