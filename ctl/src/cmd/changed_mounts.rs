@@ -298,13 +298,14 @@ async fn is_carried_over(
     let present = tasks.iter().filter(|task| task.state().is_none_or(|state| !state.is_terminal()));
     let Some(since_ms) = present.map(|task| task.created_at_ms).min() else { return Ok(true) };
 
-    // A volume from before the task has its files only after an import, which does not change its age.
+    // A volume from before the task has its files only after an import or a restore, which does not change its age.
     copies.retain(|copy| copy.created_at_ms < since_ms);
     if copies.is_empty() {
         return Ok(true);
     }
     let mut imports = client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers;
-    imports.retain(|it| it.kind == TransferKind::Import.as_str() && it.phase == "done" && it.started_at_ms >= since_ms);
+    let kinds = [TransferKind::Import.as_str(), TransferKind::Restore.as_str()];
+    imports.retain(|it| kinds.contains(&it.kind.as_str()) && it.phase == "done" && it.started_at_ms >= since_ms);
     Ok(copies.iter().all(|copy| imports.iter().any(|import| import.volumes.contains(&copy.name))))
 }
 
@@ -316,7 +317,7 @@ fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLos
         format!(
             "{first} run `goatctl cp {name}.1:{path} ./{source}` where ./{source} does not exist yet, and `goatctl volume import \
              {source} ./{source} --owner UID:GID --to NODE` as an admin, with the user and the node of that task; if the volume {source} exists \
-             already, use a new name there and in the mount"
+             already, use a new name there and in the mount, or return to its own data with --force"
         )
     } else {
         format!("{first} get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
