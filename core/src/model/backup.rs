@@ -129,6 +129,9 @@ pub struct CompletedBackup {
     /// The end of the dump command's error output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub output: String,
+    /// Whether it is a dump by hand, with another command than the stored one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_other_command: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

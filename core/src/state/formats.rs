@@ -77,7 +77,8 @@ impl Versioned for BackupSettings {
 
 impl Versioned for VolumeBackups {
     fn format(&self) -> u8 {
-        let has_results = |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty();
+        let has_results =
+            |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty() || last.has_other_command;
         if self.life.is_some()
             || !self.dump_targets.is_empty()
             || self.given_up_at_ms > 0

@@ -193,7 +193,7 @@ pub(super) fn record_success(
     if has_lives && matches!(settings.method, BackupMethod::Dump { .. }) {
         row.dump_targets = targets_of(apply.state, volume);
     }
-    if is_other && before.last.is_some() && before.life == life {
+    if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
         // It may have only a part of the data, so it stands for no earlier backup or copy.
         row.saved_copy = before.saved_copy.map(|saved| SavedCopy { at_ms: apply.now_ms, ..saved });
     } else {
@@ -202,8 +202,14 @@ pub(super) fn record_success(
         let good_bytes = before.last.as_ref().map_or(0, |last| last.earlier_bytes);
         let is_small = !transfer.is_confirmed && is_far_smaller(size_bytes, good_bytes);
         let earlier_bytes = if is_small { good_bytes } else { 0 };
-        row.last =
-            Some(CompletedBackup { snapshot, at_ms: transfer.phase_since_ms, size_bytes, earlier_bytes, output });
+        row.last = Some(CompletedBackup {
+            snapshot,
+            at_ms: transfer.phase_since_ms,
+            size_bytes,
+            earlier_bytes,
+            output,
+            has_other_command: is_other,
+        });
     }
     put(apply, row);
     has_lives.then_some(before)

@@ -358,3 +358,14 @@ fn a_dump_by_hand_does_not_stand_for_a_scheduled_backup_of_files() {
     assert_eq!(after.last, before.last);
     assert!(after.failure.is_some());
 }
+
+#[test]
+fn without_a_regular_backup_the_newest_dump_by_hand_is_the_last() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    for bytes in [10, 11] {
+        let id = send(&mut leader, BackupMethod::Dump { command: vec!["part".into()], service: String::new() }, bytes);
+        finish(&mut leader, id, TransferProgress::default(), Ok(()));
+        let last = leader.state.backups_of("data").and_then(|row| row.last.as_ref());
+        assert_eq!(last.map(|last| last.size_bytes), Some(bytes));
+    }
+}
