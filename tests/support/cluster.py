@@ -146,15 +146,8 @@ class Cluster:
         return [task for task in self.read("service", "ps", service) if task["state"] == "running"]
 
     def remove_services(self, keep: Sequence[str] = ()) -> None:
-        def others() -> list[Any]:
-            return [service for service in self.read("service", "ls") if service["name"] not in keep]
-
-        services = others()
-        # One that is already being removed can be gone before the command arrives.
-        if names := [service["name"] for service in services if not service["removed"]]:
+        if names := [service["name"] for service in self.read("service", "ls") if service["name"] not in keep]:
             self.goatctl("service", "rm", *names)
-        if len(names) < len(services):
-            wait_until("the removed services are gone", lambda: not others())
 
     # Volumes.
 

@@ -61,6 +61,7 @@ def test_services_that_share_a_volume_do_not_wait_for_each_other(cluster: Cluste
     cluster.goatctl("service", "rm", f"{project.name}-jobs", "--detach")
     cluster.goatctl("service", "restart", f"{project.name}-web", "--monitor", "0", "--wait-timeout", "1m")
     project.inside("web", "touch /data/end")
+    wait_until("the removal ends", lambda: f"{project.name}-jobs" not in cluster.goatctl("service", "ls"))
 
 
 def test_a_moved_directory_keeps_its_data_by_the_remedy(project: Project) -> None:
