@@ -21,3 +21,8 @@ pub fn ask(question: &str) -> Result<String, Failure> {
 pub fn agrees(question: &str) -> Result<bool, Failure> {
     Ok(matches!(ask(&format!("{question} [y/N]"))?.as_str(), "y" | "yes"))
 }
+
+/// Whether a person says no. A script is not asked, and goes on.
+pub fn declines(question: &str) -> Result<bool, Failure> {
+    Ok(can_ask() && !agrees(question)?)
+}

@@ -58,7 +58,7 @@ pub async fn rm(
 fn confirm_loss(spare: &Volume, force: bool) -> Result<(), Failure> {
     let Volume { name, node, .. } = spare;
     print_stderr(&format!("warning: the copy on {node} may have data that no other copy of {name} has"));
-    if force || !confirmation::can_ask() || confirmation::agrees("Delete it?")? {
+    if force || !confirmation::declines("Delete it?")? {
         return Ok(());
     }
     Err(Failure::failed("nothing was deleted: not confirmed")

@@ -265,7 +265,7 @@ async fn check_right_to_return(
     let Some(denial) = check::find_denial(&context.client, &trial).await? else { return Ok(()) };
     let name = &old.spec.name;
     print_stderr(&format!("warning: {name} could not return if its rename fails: {denial}"));
-    if args.force || args.dry_run || !confirmation::can_ask() || confirmation::agrees("Rename it anyway?")? {
+    if args.force || args.dry_run || !confirmation::declines("Rename it anyway?")? {
         return Ok(());
     }
     Err(Failure::failed("nothing was changed: not confirmed").with_hint("let an admin apply the file"))

@@ -72,7 +72,7 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
              to keep it, first fill a named volume with `goatctl cp` and `goatctl volume import`, and mount it there"
         ));
     }
-    if discarded.is_empty() || force || !confirmation::can_ask() || confirmation::agrees("Discard this data?")? {
+    if discarded.is_empty() || force || !confirmation::declines("Discard this data?")? {
         return Ok(());
     }
     Err(Failure::failed(format!("{node} was not drained: not confirmed")))

@@ -17,7 +17,7 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
         print_stderr(&format!(
             "warning: this replaces the copy on {node}, which was set aside and may have data that no other copy of {name} has"
         ));
-        if confirmation::can_ask() && !confirmation::agrees("Replace it?")? {
+        if confirmation::declines("Replace it?")? {
             return Err(Failure::failed("nothing was changed: not confirmed")
                 .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
         }
@@ -41,7 +41,7 @@ pub(super) async fn confirm_unrecorded(
             print_stderr(&format!(
                 "warning: this replaces the Docker volume {name} on {node}, which the cluster has not recorded"
             ));
-            if confirmation::can_ask() && !confirmation::agrees("Replace it?")? {
+            if confirmation::declines("Replace it?")? {
                 return Err(Failure::failed("nothing was changed: not confirmed")
                     .with_hint("--as NAME restores into another volume"));
             }
