@@ -19,4 +19,4 @@ pub mod yaml;
 
 pub use loader::clean_path;
 pub use node::{Error, Node, Origin, Position, Value, Variables};
-pub use project::{Invocation, Project};
+pub use project::{FILE_NAMES, Invocation, Project};

@@ -3,6 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
+use goat_compose_file::FILE_NAMES;
+
 use super::field::Field;
 use super::paths::{is_settings, is_writer, volume_names};
 use super::service::PartialService;
@@ -11,7 +13,6 @@ use super::{Context, path_label};
 
 /// The limit of Linux.
 const MAX_LINKS: u32 = 40;
-const COMPOSE_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
 /// Resolves the links in a path, which may be missing.
 fn real(path: &Path) -> PathBuf {
@@ -182,7 +183,7 @@ fn warn_about_files(
 /// The cluster does not know the directory of a project, so only the names of volumes can be compared.
 fn warn_about_other_stacks(one: &ProjectPath<'_>, context: &Context<'_>) {
     let (path, own) = (real(&one.path), real(&context.project.dir));
-    let is_other_project = |dir: &&Path| *dir != own && COMPOSE_FILES.iter().any(|name| dir.join(name).is_file());
+    let is_other_project = |dir: &&Path| *dir != own && FILE_NAMES.iter().any(|name| dir.join(name).is_file());
     let mut spellings = Vec::new();
     for project in path.ancestors().filter(is_other_project) {
         spellings.extend(path.ancestors().take_while(|dir| *dir != project).map(|dir| relative(dir, project)));
