@@ -108,6 +108,8 @@ impl ConvergenceTracker {
         }
         let blocking = progress.slots.iter().find(|slot| slot.status == status.blocked_by());
         let Some(slot) = blocking.filter(|_| status.convergence() == Convergence::Blocked) else {
+            // A task that has waited for a transfer is unchanged, and looks blocked until the next plan.
+            self.last_change = Unchanged::default();
             return PollResult::Pending(STABLE_AFTER);
         };
         // An earlier update may be blocked while the task that a transfer has stopped starts again.
@@ -304,6 +306,13 @@ mod tests {
             let result = ConvergenceTracker::new(change).update(Instant::now(), &v1::Service::default(), &status).1;
             assert_eq!(matches!(result, PollResult::Pending(_)), is_successor);
         }
+    }
+
+    #[test]
+    fn the_wait_for_a_transfer_does_not_count_as_stable_time() {
+        let waiting = || v1::ServiceStatus { convergence: Convergence::InProgress.into(), ..Default::default() };
+        let status = |at| if at < 10 { waiting() } else { blocked(SlotStatus::Unplaceable) };
+        assert_eq!(result(0..20, status), Some((13, Some(Exit::CannotBePlaced))));
     }
 
     #[test]
