@@ -26,7 +26,7 @@ pub enum SlotStatus {
     BackOff,
     /// Several tasks have failed since the change.
     CrashLoop,
-    /// The task has failed, and the restart policy does not restart it.
+    /// The task has failed, and the restart policy does not restart it. Or it is pending, since a load has failed.
     Failed,
     /// No node fits the task.
     Unplaceable,
@@ -251,7 +251,9 @@ fn slot_status(state: &State, service: &Service, task: &Task, failures: u32) -> 
         TaskState::Running => SlotStatus::Running,
         TaskState::Pending if failures > 0 && waits_long => SlotStatus::BackOff,
         _ if failures >= CRASH_LOOP_FAILURES => SlotStatus::CrashLoop,
-        TaskState::Pending if task.error.is_some() && state.transfer_holding(task).is_none() => SlotStatus::Unplaceable,
+        TaskState::Pending if task.error.is_some() && state.transfer_holding(task).is_none() => {
+            if state.failed_load_before(task).is_some() { SlotStatus::Failed } else { SlotStatus::Unplaceable }
+        }
         _ => SlotStatus::InProgress,
     }
 }

@@ -176,6 +176,14 @@ impl ConvergenceTracker {
             }
         };
         let message = format!("{what}: {}{}", progress.summary(), progress.problems(SlotStatus::Failed));
+        // A step that a failed load holds up has no output, and its problem names the remedy.
+        if progress
+            .slots
+            .iter()
+            .any(|slot| slot.status == SlotStatus::Failed && slot.task.state() == Some(TaskState::Pending))
+        {
+            return Failure::new(Exit::TasksFail, message);
+        }
         let remedy = match self.change.kind {
             ChangeKind::Transfer => format!(", but `goatctl service restart {}` does", progress.name),
             _ => String::new(),

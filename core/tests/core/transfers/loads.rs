@@ -2,6 +2,7 @@
 
 use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{Mode, RestartCondition, ServiceId, ServiceSpec};
+use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{blocker, command_task};
 
@@ -199,4 +200,21 @@ fn a_step_waits_after_a_failed_load_however_many_transfers_follow() {
     assert_eq!(leader.picture(step), ["1 pending -"]);
     assert!(leader.state.transfer(TRANSFER).is_some());
     assert_eq!(leader.state.transfers().count(), KEPT_TRANSFERS);
+}
+
+#[test]
+fn a_step_is_in_progress_during_a_load_and_has_failed_with_it() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    let step = start_step(&mut leader);
+    let convergence = |leader: &Leader| {
+        let mut status = ServiceStatus::default();
+        status.add_slots(&leader.state, leader.service_row(step), usize::MAX);
+        status.convergence(&leader.state)
+    };
+    assert_eq!(convergence(&leader), Convergence::InProgress);
+    leader.advance_clock(1_000);
+    report(&mut leader, Err("syntax error".into()));
+    leader.run_workers();
+    assert_eq!(convergence(&leader), Convergence::Blocked(SlotStatus::Failed));
 }
