@@ -147,6 +147,17 @@ def test_a_drain_takes_the_volumes_along(cluster: Cluster) -> None:
     cluster.remove_spare_copies()
 
 
+@pytest.mark.full
+def test_a_drain_moves_no_volume_if_a_later_one_has_no_target(cluster: Cluster) -> None:
+    cluster.create_container_service("free", ":", "--mount", "first:/data")
+    home = cluster.node_of("first")
+    cluster.create_container_service("pinned", ":", "--mount", "second:/data", "--constraint", f"node.name=={home}")
+    (task,) = cluster.running("free")
+    expect(cluster.refusal("node", "drain", home, "--move-volumes"), "pinned", f"{home} was not drained")
+    assert cluster.node_of("first") == home
+    assert [it["id"] for it in cluster.running("free")] == [task["id"]]
+
+
 def create_queue(cluster: Cluster) -> None:
     """Creates a service with a file in a volume that only its image declares."""
     wait_until("all nodes have reported the image", lambda: all("queue:1" in cluster.goatctl("node", "inspect", it) for it in WORKERS))
