@@ -193,8 +193,11 @@ fn is_left_to_readers(state: &State, task: &Task, copy: &Volume) -> bool {
 
 fn location(state: &State, row: &Volume) -> String {
     if state.format() >= SAFETY_FORMAT && state.is_node_gone(row.node) {
+        let has_other_copy = state.volumes.copies(row.name.clone()).any(|other| other.node != row.node);
+        let way_on =
+            if has_other_copy { "fall back to another copy, which may be older or empty," } else { "start empty" };
         format!(
-            "the former node {}; join a worker that has its data, or start empty with `goatctl volume rm --forget`",
+            "the former node {}; join a worker that has its data, or {way_on} with `goatctl volume rm --forget`",
             row.node_name
         )
     } else {

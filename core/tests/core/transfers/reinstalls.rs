@@ -252,3 +252,17 @@ fn the_copies_of_a_reader_stay_in_use_if_a_task_has_written_them() {
     start_writer(&mut leader);
     assert_eq!(Vec::from_iter(leader.state.volumes().nodes_with("data")), [SOURCE, TARGET]);
 }
+
+#[test]
+fn a_waiting_task_promises_an_empty_start_only_without_another_copy() {
+    for (mut leader, expected) in
+        [(running(mounting("data", 1)), "or start empty"), (moved(), "or fall back to another copy")]
+    {
+        let node = home(&leader);
+        lose(&mut leader, node);
+        leader.done(Action::RemoveNode { node });
+        leader.run_workers();
+        let reason = leader.newest(DB, 1).error.clone().expect("it waits");
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
