@@ -39,12 +39,26 @@ pub(super) fn find<'a>(state: &'a State, node: &Node, found: &FoundVolume) -> Op
     if own.is_some_and(|row| row.last_use.0 > 0 || has_life(row)) {
         return None;
     }
-    // A copy that lacks both the last task and the life of a row is on an earlier machine of that name. It gets a row of its own.
+    // A copy on an earlier machine of that name gets a row of its own. That it lacks the last task of a row is no proof: the task
+    // may never have reached its node.
     let is_newer = |row: &&Volume| {
         let is_other_life = found.life.is_some() && !has_life(row) && found.life != row.former_life;
-        found.creator.is_some() && is_other_life && found.last_use < row.last_use
+        found.creator.is_some()
+            && found.last_use < row.last_use
+            && (is_other_life || lacks_started_task(state, row, found))
     };
     gone.filter(|row| has_name(row) && !is_newer(row)).max_by_key(|row| (has_life(row), row.last_use, !row.is_spare))
+}
+
+/// Whether a task has run with the copy of a row after the last task that a reported volume has recorded.
+fn lacks_started_task(state: &State, row: &Volume, found: &FoundVolume) -> bool {
+    // The agent may be unable to record tasks.
+    if found.last_use.0 == 0 {
+        return false;
+    }
+    let tasks = state.services_mounting(&row.name).flat_map(|service| state.tasks_of_service(service.id));
+    let mut started = tasks.filter(|task| task.node == Some(row.node) && task.started_at_ms.is_some());
+    started.any(|task| task.fencing_token > found.last_use && super::is_bound_to(state, task, &row.name))
 }
 
 impl State {

@@ -266,3 +266,21 @@ fn a_waiting_task_promises_an_empty_start_only_without_another_copy() {
         assert!(reason.contains(expected), "{reason}");
     }
 }
+
+#[test]
+fn a_forgotten_copy_of_the_same_life_does_not_take_over_by_the_name_of_its_machine() {
+    let mut leader = moved();
+    let old = disk_of(&leader, SOURCE);
+    for node in [SOURCE, TARGET] {
+        lose(&mut leader, node);
+        leader.done(Action::RemoveNode { node });
+    }
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    let node = join(&mut leader, 11, "w2");
+    for _ in 0..2 {
+        report(&mut leader, node, &old);
+        assert_eq!(home(&leader), TARGET);
+        assert_eq!(leader.newest(DB, 1).node, None);
+        assert!(leader.state.volumes().get("data", node).is_some_and(|row| row.is_spare));
+    }
+}
