@@ -78,9 +78,11 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
     let is_candidate = |node: &&Node| request.to.map_or(node.id != from, |to| node.id == to);
     let mut targets: Vec<&Node> = state.nodes().filter(is_candidate).collect();
     targets.sort_by_key(|node| {
-        let has_copy = volumes.iter().any(|name| state.volumes().get(name, node.id).is_some());
+        // A refusal proposes to replace the copies of the first node. `None`, for no copy, sorts first.
+        let copies = volumes.iter().filter_map(|name| state.volumes().get(name, node.id));
+        let worst_loss = copies.map(|copy| (copy.has_own_data(), copy.is_diverged)).max();
         let is_active = node.availability == Availability::Active;
-        (node.state != NodeState::Ready, !is_active, has_copy, Reverse(node.inventory.disk_free_bytes))
+        (node.state != NodeState::Ready, !is_active, worst_loss, Reverse(node.inventory.disk_free_bytes))
     });
     let check = |node: &Node| {
         state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string())?;

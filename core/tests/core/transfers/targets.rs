@@ -332,3 +332,22 @@ fn no_import_fills_a_local_volume_for_a_slot_that_has_a_driver() {
     assert!(forced_import(&leader, "data-1", TARGET).is_err_and(|text| text.contains("with a driver")));
     assert!(forced_import(&leader, "data-old", TARGET).is_ok());
 }
+
+#[test]
+fn a_refused_move_proposes_the_copy_without_data_of_its_own() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(TARGET, true));
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.done(Action::ScaleService { id: DB, replicas: 0 });
+    let third = leader.register(Registration::current(3));
+    leader.run_workers();
+    leader.done(Action::ChangeTransfers(forced_move(&leader, Some(third)).expect("it can move")));
+    let id = TransferId::from_bits(2);
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+        leader.run_workers();
+    }
+    let unforced = MoveRequest { volumes: ["data".into()].into(), ..MoveRequest::default() };
+    let refusal = plan_move(&leader.state, TransferId::from_bits(3), &unforced).expect_err("both have a copy");
+    assert!(refusal.contains("w2") && !refusal.contains("w1"), "{refusal}");
+}
