@@ -24,14 +24,19 @@ pub(super) fn step_problem(state: &State, rows: &Rows<'_>, step: &Step) -> Optio
     }
 }
 
-/// Whether a run may fail before its tasks have ended: by its time limit, or because they only wait with a superseded spec.
+/// Whether a run may fail before its tasks have ended: by its time limit, or because they only wait, with a superseded spec or
+/// after a failed load.
 pub(super) fn may_fail_early(state: &State, rows: &Rows<'_>, service: ServiceId, number: u32) -> bool {
     let run = active_runs(state, service).find(|run| run.number == number);
     let Some((run, row)) = run.zip(rows.services.get(&service)) else { return false };
     let mut tasks = rows.tasks_of(service).filter(|task| task.run == number);
     let is_superseded = run.spec_version != row.spec_version;
+    let follows_failed_load = rows
+        .tasks_of(service)
+        .any(|task| task.run == number && !has_ended(task) && state.failed_load_before(task).is_some());
     row.spec.job.as_ref().is_some_and(|job| job.time_limit_ms > 0)
-        || (is_superseded && tasks.all(|task| has_ended(task) || task.state == TaskState::Pending))
+        || ((is_superseded || follows_failed_load)
+            && tasks.all(|task| has_ended(task) || task.state == TaskState::Pending))
 }
 
 pub(super) fn active_runs(state: &State, service: ServiceId) -> impl Iterator<Item = &Run> {

@@ -10,6 +10,7 @@ use super::run_slots::{SlotResult, is_superseded, slot_result};
 use crate::codec::SAFETY_FORMAT;
 use crate::model::job::RunTiming;
 use crate::model::text::truncated;
+use crate::model::transfer::{Transfer, TransferKind};
 use crate::model::{Availability, Job, Mode, NodeState, Run, Schedule, Task, TaskState, Version};
 use crate::schedule::Timetable;
 use crate::scheduler::{self, MAX_REASON_BYTES};
@@ -79,6 +80,9 @@ fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service, job: &Job, 
     let waits_until_ms = waits_until_ms.filter(|at_ms| *at_ms > builder.now_ms);
     let error = if tally.has_ended(state) && waits_until_ms.is_none() {
         tally.error(state, service, run)
+    } else if let Some(load) = failed_load(state, service, run) {
+        // A run that went on waiting would hold up the later ones.
+        Some(format!("it has waited for {}, which has failed", load.title()))
     } else if deadline_ms.is_some_and(|at_ms| at_ms <= builder.now_ms) {
         let limit = Duration::from_millis(job.time_limit_ms);
         Some(format!("it did not end within its time limit of {limit:?}"))
@@ -93,6 +97,19 @@ fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service, job: &Job, 
     };
     let error = error.map(|text| truncated(text, MAX_REASON_BYTES));
     builder.plan.steps.push(Step::FinishRun { service: service.id, run: run.number, error });
+}
+
+/// Returns the failed load that keeps a task of a run pending, once no node has another task of that run.
+fn failed_load<'a>(state: &'a State, service: &Service, run: &Run) -> Option<&'a Transfer> {
+    // A large job is judged often, so its tasks are examined only after a failure.
+    if !state.transfers().any(|row| row.work.kind() == TransferKind::Load && row.error.is_some()) {
+        return None;
+    }
+    let live = || state.tasks_of_service(service.id).filter(|task| task.run == run.number && !task.state.is_terminal());
+    if live().any(|task| task.state != TaskState::Pending) {
+        return None;
+    }
+    live().find_map(|task| state.failed_load_before(task))
 }
 
 /// The results of a run's slots, up to the first one that shows that the run continues.

@@ -80,11 +80,11 @@ impl State {
             && self.tasks_loading(row).any(|other| other.service != task.service)
     }
 
-    /// Returns the load that has failed while a step waited, as long as the step's volume has the data that it has left.
+    /// Returns the load that has failed while a step or a job waited, as long as the task's volume has the data that it has left.
     pub(crate) fn failed_load_before(&self, task: &Task) -> Option<&Transfer> {
         let spec = self.spec_of(task)?;
-        // The next load needs its server, and a job that waited would hold up its later runs.
-        if spec.restart.condition != RestartCondition::No || spec.job.is_some() || spec.is_evidently_server() {
+        // The next load needs its server.
+        if spec.job.is_none() && (spec.restart.condition != RestartCondition::No || spec.is_evidently_server()) {
             return None;
         }
         let names = volumes_of(self, task);
@@ -94,6 +94,7 @@ impl State {
             // Only a load that has broken off, or that of a side dump, begins a life.
             let is_partial = |copy: &Volume| !copy.is_spare && copy.life == Some(row.new_life());
             task.created_at_ms < row.phase_since_ms
+                && (spec.job.is_none() || row.error.is_some())
                 && names.contains(name)
                 && self.volumes.copies(name.clone()).any(is_partial)
         })

@@ -1,7 +1,7 @@
 //! Other services wait for a load that they would spoil.
 
 use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{Mode, RestartCondition, ServiceId, ServiceSpec};
+use goat_core::model::{Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{blocker, command_task};
@@ -217,4 +217,21 @@ fn a_step_is_in_progress_during_a_load_and_has_failed_with_it() {
     report(&mut leader, Err("syntax error".into()));
     leader.run_workers();
     assert_eq!(convergence(&leader), Convergence::Blocked(SlotStatus::Failed));
+}
+
+#[test]
+fn a_run_fails_with_the_load_that_it_has_waited_for_and_the_next_one_starts() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    let spec = ServiceSpec { name: "report".into(), job: Some(Job::default()), ..mounting("data", 1) };
+    let job = leader.start(2, restarting(RestartCondition::OnFailure, spec));
+    assert_eq!(leader.picture(job), ["1 pending -"]);
+    leader.advance_clock(1_000);
+    report(&mut leader, Err("syntax error".into()));
+    leader.run_workers();
+    assert_eq!(leader.state.runs(job)[0].state, RunState::Failed);
+    assert!(leader.state.tasks_of_service(job).all(|task| task.node.is_none()));
+    leader.done(Action::StartRun { id: job, note: Default::default() });
+    leader.run_workers();
+    assert_eq!(leader.nodes_of(job), [SOURCE].into());
 }
