@@ -2,7 +2,7 @@
 //!
 //! | moment | effect |
 //! | --- | --- |
-//! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file |
+//! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file, or if the disk is full |
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
@@ -16,6 +16,7 @@ mod acl;
 mod directory;
 mod list;
 mod merge;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -30,7 +31,7 @@ use super::volume_access::{Location, VolumeAccess};
 use crate::runtime::docker::{DockerRuntime, volumes};
 use crate::runtime::{Error, VolumeData};
 use crate::task::{StartRequest, TaskMeta, files};
-use directory::Directory;
+use directory::{Directory, Preview};
 use list::Seed;
 
 /// The file in a task's directory with its [`Loans`].
@@ -101,7 +102,7 @@ async fn other_users(runtime: &DockerRuntime, volume: &str, own: TaskId) -> Resu
     Ok(users)
 }
 
-/// Fails if the task would replace a file that the program has changed, while that program still runs and can keep running.
+/// Fails if the task would replace a file that the program has changed, or lacks space, while that program can keep running.
 pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let own = &request.meta;
     let is_predecessor = |other: &TaskMeta| {
@@ -116,8 +117,8 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         };
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let conflicts = async { Directory::read(&opened.access).await?.conflicts(&seed).await }.await;
-        let conflicts = opened.close(conflicts).await?;
+        let preview = async { Directory::read(&opened.access).await?.preview(&seed).await }.await;
+        let Preview { conflicts, needed_bytes } = opened.close(preview).await?;
         if let Some(first) = conflicts.first() {
             let task = format!("{}.{}", predecessor.meta.service, predecessor.meta.slot);
             let path = format!("{}/{}", target.file.target, first.display());
@@ -130,6 +131,16 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                  `goatctl service resume {}` continues the update",
                 first.display(),
                 predecessor.meta.service
+            )));
+        }
+        let volume = &target.location.volume;
+        if needed_bytes > 0
+            && let Some(dir) = runtime.find_volume(volume).await?.and_then(|found| found.mount_point)
+            && tokio::task::spawn_blocking(move || space::is_lacking(&dir, needed_bytes)).await.unwrap_or(false)
+        {
+            return Err(target.failed(format_args!(
+                "the disk of the volume {volume} has no space for {} KiB more; make room, and repeat the update",
+                needed_bytes >> 10
             )));
         }
     }

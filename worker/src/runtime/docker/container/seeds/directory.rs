@@ -15,6 +15,7 @@ use tracing::{info, warn};
 
 use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
 use super::merge::{Found, Merge, Plan};
+use super::space;
 use crate::runtime::Error;
 use crate::runtime::docker::container::volume_access::{self, HEADER_BYTES, VolumeAccess};
 use crate::task::archive::{self, Entry};
@@ -36,6 +37,14 @@ pub(super) struct Occasion {
     pub is_last: bool,
     /// Whether other tasks are writing the volume.
     pub has_writers: bool,
+}
+
+/// The facts for which an update may be refused.
+#[derive(Debug, Default)]
+pub(super) struct Preview {
+    /// The paths that the seed and the program have both changed.
+    pub conflicts: Vec<PathBuf>,
+    pub needed_bytes: u64,
 }
 
 pub(super) struct Directory<'a> {
@@ -84,15 +93,18 @@ impl<'a> Directory<'a> {
         self.list.as_ref().is_some_and(|list| list.has_files_of(service))
     }
 
-    /// Returns the paths that the seed and the program have both changed. A rollback has none: it must not be refused.
-    pub(super) async fn conflicts(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
-        let Some(list) = &self.list else { return Ok(Vec::new()) };
+    /// Plans a merge without executing it.
+    pub(super) async fn preview(&self, seed: &Seed) -> Result<Preview, Error> {
+        let Some(list) = &self.list else { return Ok(Preview::default()) };
+        // A rollback must not be refused.
         if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
-            return Ok(Vec::new());
+            return Ok(Preview::default());
         }
         let seed = seed.meant_for(Some(list));
         let merge = Merge::of_seed(Some(list), &seed, true, PathBuf::new());
-        Ok(merge.plan(&self.find(merge.paths_to_read()).await?).conflicts)
+        let plan = merge.plan(&self.find(merge.paths_to_read()).await?);
+        let needed_bytes = space::needed_bytes(&plan, self.list_entry(list)?.data.len());
+        Ok(Preview { conflicts: plan.conflicts, needed_bytes })
     }
 
     /// Brings the files of a seed into the directory, unless its slot has had them before.
