@@ -177,7 +177,7 @@ impl Transfers {
             self.run_jobs(machine, &has_ended_job),
             self.clean_up(machine, &has_ended_job),
             restic::end_abandoned(machine, to_end),
-            machine.abandoned_commands.run()
+            machine.abandoned_commands.run(&*machine.runtime)
         );
     }
 
@@ -188,7 +188,7 @@ impl Transfers {
         if !matches!(tokio::time::timeout(SHUTDOWN_TIMEOUT, pauses::end(machine, |_| true)).await, Ok(Ok(()))) {
             warn!("a task may stay paused until the next agent starts");
         }
-        if tokio::time::timeout(SHUTDOWN_TIMEOUT, machine.abandoned_commands.finish()).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, machine.abandoned_commands.finish(&*machine.runtime)).await.is_err() {
             warn!("the command of a dump or a load may go on");
         }
     }
@@ -198,8 +198,9 @@ impl Transfers {
         let mut handles: BTreeMap<TransferId, AbortHandle> = BTreeMap::new();
         let mut jobs = FuturesUnordered::new();
         let mut ordered: Vec<TransferId> = Vec::new();
-        // The pauses of an earlier agent.
+        // The pauses and the commands of an earlier agent.
         let _ = pauses::end(machine, |_| true).await;
+        machine.runtime.kill_marked(commands::mark_prefix(machine.identity.node_id())).await;
         loop {
             let mut wanted = orders.borrow_and_update().clone().unwrap_or_default();
             // The source of a move has no job, but it has pins to remove.

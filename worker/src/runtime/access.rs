@@ -115,6 +115,11 @@ pub trait Access {
         None
     }
 
+    /// Kills the commands that have a KEY=VALUE which begins with `mark`. Needs no daemon. Returns whether it has killed any.
+    async fn kill_marked(&self, _mark: String) -> bool {
+        false
+    }
+
     /// Starts a command of a user.
     async fn attach(&self, _meta: &TaskMeta, _command: &UserCommand) -> Result<AttachedCommand, Error> {
         Err(Error::Unsupported { problem: "this runtime does not run commands".into() })

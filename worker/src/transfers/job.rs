@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, warn};
 
-use super::commands::{KillQueue, TransferCommand};
+use super::commands::{KillQueue, MarkedCommand, TransferCommand, mark_prefix};
 pub(super) use super::error::Error;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
@@ -183,8 +183,10 @@ impl Machine {
     }
 
     pub async fn start_command(&self, task: &TaskMeta, argv: Vec<String>) -> Result<TransferCommand, Error> {
-        let command = UserCommand { argv, ..UserCommand::default() };
-        Ok(TransferCommand::new(self.runtime.attach(task, &command).await?, self.abandoned_commands.sender.clone()))
+        let mark = format!("{}{:016x}", mark_prefix(self.identity.node_id()), rand::random::<u64>());
+        let command = UserCommand { argv, env: vec![mark.clone()], ..UserCommand::default() };
+        let attached = self.runtime.attach(task, &command).await?;
+        Ok(TransferCommand::new(MarkedCommand { attached, mark }, self.abandoned_commands.sender.clone()))
     }
 }
 

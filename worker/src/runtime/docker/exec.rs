@@ -83,6 +83,12 @@ impl Access for DockerRuntime {
         attach(self, meta, command).await
     }
 
+    async fn kill_marked(&self, mark: String) -> bool {
+        let killing = tokio::task::spawn_blocking(move || kill::kill_marked(&mark));
+        // Reading the environment of a process that hangs can block.
+        matches!(tokio::time::timeout(END_TIMEOUT, killing).await, Ok(Ok(true)))
+    }
+
     async fn usage(&self, meta: &TaskMeta) -> Result<TaskUsage, Error> {
         data::usage(self, meta).await
     }

@@ -5,7 +5,7 @@
 //! server, a command is therefore interrupted as by Ctrl-C, and each process is left to its own parent. A client then also cancels
 //! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -40,6 +40,31 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
         return true;
     }
     groups.iter().filter(|group| killpg(Pid::from_raw(**group), Signal::SIGKILL).is_ok()).count() > 0
+}
+
+/// Implements `Access::kill_marked`. Blocks.
+pub(super) fn kill_marked(mark: &str) -> bool {
+    let mut containers = BTreeMap::new();
+    // The command has to end also if some processes cannot be read.
+    let _ = container_processes(Path::new("/proc"), |pid, container| {
+        containers.insert(pid, container.to_owned());
+    });
+    let environment_of = |pid: i32| std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let commands = marked_commands(&processes().unwrap_or_default(), &containers, mark, environment_of);
+    commands.into_iter().filter(|pid| kill_in_container(&containers[pid], *pid)).count() > 0
+}
+
+/// Returns the first process of each marked command. A daemon that one has left has the mark too, but a parent in its container.
+fn marked_commands(
+    all: &[Stat],
+    containers: &BTreeMap<i32, String>,
+    mark: &str,
+    environment_of: impl Fn(i32) -> Vec<u8>,
+) -> Vec<i32> {
+    let is_first = |it: &&Stat| containers.get(&it.pid).is_some_and(|own| containers.get(&it.ppid) != Some(own));
+    let is_marked =
+        |pid: &i32| environment_of(*pid).split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()));
+    all.iter().filter(is_first).map(|it| it.pid).filter(is_marked).collect()
 }
 
 /// Includes the children that their parents have yet to reap. With cgroup v1, they are not among those of the container.
@@ -112,6 +137,25 @@ mod tests {
         stat.session = session;
         stat.tty_nr = 0;
         stat
+    }
+
+    #[test]
+    fn a_mark_selects_its_command_but_no_daemon_and_nothing_outside_of_containers() {
+        let all = [
+            process("postgres", 10, 1, 10),
+            process("sh", 11, 1, 11),
+            process("psql", 12, 11, 11),
+            process("daemon", 13, 10, 13),
+            process("other", 14, 1, 14),
+            process("outside", 15, 1, 15),
+        ];
+        let containers: BTreeMap<i32, String> = (10..15).map(|pid| (pid, "db".to_owned())).collect();
+        let environment_of = |pid: i32| match pid {
+            10 => b"A=1".to_vec(),
+            14 => b"MARK=b-1".to_vec(),
+            _ => b"A=1\0MARK=a-1".to_vec(),
+        };
+        assert_eq!(marked_commands(&all, &containers, "MARK=a-", environment_of), [11]);
     }
 
     #[test]
