@@ -61,6 +61,8 @@ const MEASURED_BACKUPS: usize = 3;
 const READ_BACK_BYTES: u64 = 512 << 20;
 /// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
 const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
+/// A command that uploads only a shared lock. A store may answer reads while it fails uploads.
+const WRITE_PROBE: &[&str] = &["cat", "config"];
 
 /// A line of `restic backup --json`.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
@@ -235,17 +237,14 @@ impl<'a> Restic<'a> {
     /// Tells a store that does not answer from one with a long list.
     async fn probe(&self) -> Result<(), Error> {
         tokio::time::sleep(PROBE_DELAY).await;
-        self.read_config(OPEN_TIMEOUT).await
+        // restic never caches this file.
+        self.run(&["--no-lock", "cat", "config"], OPEN_TIMEOUT).await.map(drop)
     }
 
-    /// restic never caches this file.
-    async fn read_config(&self, limit: Duration) -> Result<(), Error> {
-        self.run(&["--no-lock", "cat", "config"], limit).await.map(drop)
-    }
-
-    /// Asks the store with a second restic while `progress` is not notified, and notifies `answers`.
+    /// Writes to the store with a second restic while `progress` is not notified, and notifies `answers`.
     pub async fn keep_probing(&self, limit: Duration, progress: &Notify, answers: &Notify) -> Infallible {
-        deadline::keep_probing(progress, answers, move || async move { self.read_config(limit).await.is_ok() }).await
+        deadline::keep_probing(progress, answers, move || async move { self.run(WRITE_PROBE, limit).await.is_ok() })
+            .await
     }
 
     async fn read_version(&self) -> Result<String, Error> {
