@@ -4,6 +4,8 @@ use std::fs::DirEntry;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
 /// Returns the path, below `root`, of an entry that is wanted.
 pub(super) fn find(
     root: &Path,
@@ -22,6 +24,14 @@ pub(super) fn find(
         }
     }
     Ok(None)
+}
+
+/// Returns the path, below `root`, of an entry that not even root can delete.
+pub(super) fn find_undeletable(root: &Path) -> io::Result<Option<PathBuf>> {
+    find(root, |entry| {
+        let found = statx(CWD, entry.path(), AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())?;
+        Ok(found.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND))
+    })
 }
 
 /// Whether a directory can be read, and is not empty.
@@ -46,5 +56,27 @@ fn unless_deleted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+
+    use super::*;
+
+    #[test]
+    fn only_a_protected_file_is_undeletable() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = std::fs::File::create(dir.path().join("key")).expect("created");
+        assert_eq!(find_undeletable(dir.path()).expect("searched"), None);
+        // The flag needs root, and a file system that has it.
+        if let Ok(flags) = ioctl_getflags(&file)
+            && ioctl_setflags(&file, flags | IFlags::IMMUTABLE).is_ok()
+        {
+            let found = find_undeletable(dir.path());
+            ioctl_setflags(&file, flags).expect("reset");
+            assert_eq!(found.expect("searched"), Some(PathBuf::from("key")));
+        }
     }
 }

@@ -86,6 +86,7 @@ impl VolumeReceiver {
                     user.name
                 )));
             }
+            staging::warn_of_undeletable(job, name).await?;
         }
         job.machine.fetch_images(order).await?;
         let mut last = Duration::MAX;

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::first_fill::{COPY_INFIX, mark_as_filled};
-use super::image_volumes;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
+use super::{file_search, image_volumes};
 use crate::persistence::durable;
 use crate::runtime::{LocalVolume, mount_points};
 
@@ -102,9 +102,26 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     job.machine.check_users(name, |user| user.can_write || is_preparing).await
 }
 
+/// Warns of a replaced file that will keep the staging volume on the disk. Its deletion comes after the transfer's last report.
+pub(super) async fn warn_of_undeletable(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    let volumes = job.machine.volumes();
+    let Some(dir) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
+    // Files that cannot be read must not prevent their replacement.
+    if let Ok(Some(path)) = blocking(move || Ok(file_search::find_undeletable(&dir)?)).await {
+        let staging = volumes.staging_dir(job.id).await?;
+        job.warn(&format!(
+            "replaced files of {name} stay on the node until you run `chattr -R -ia {}` there after the transfer, since {path:?} \
+             is immutable or append-only",
+            staging.display()
+        ));
+    }
+    Ok(())
+}
+
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     if job.machine.volumes().find_volume(name).await?.is_some() {
+        warn_of_undeletable(job, name).await?;
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
