@@ -44,27 +44,38 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
 
 /// Implements `Access::kill_marked`. Blocks.
 pub(super) fn kill_marked(mark: &str) -> bool {
-    let mut containers = BTreeMap::new();
+    let mut containers: BTreeMap<i32, BTreeSet<String>> = BTreeMap::new();
     // The command has to end also if some processes cannot be read.
     let _ = container_processes(Path::new("/proc"), |pid, container| {
-        containers.insert(pid, container.to_owned());
+        containers.entry(pid).or_default().insert(container.to_owned());
     });
     let environment_of = |pid: i32| std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let commands = marked_commands(&processes().unwrap_or_default(), &containers, mark, environment_of);
-    commands.into_iter().filter(|pid| kill_in_container(&containers[pid], *pid)).count() > 0
+    commands.into_iter().filter(|(pid, container)| kill_in_container(container, *pid)).count() > 0
 }
 
-/// Returns the first process of each marked command. A daemon that one has left has the mark too, but a parent in its container.
+/// Returns the first process of each marked command, and its container.
+/// A daemon that one has left has the mark too, but a parent in its container.
 fn marked_commands(
     all: &[Stat],
-    containers: &BTreeMap<i32, String>,
+    containers: &BTreeMap<i32, BTreeSet<String>>,
     mark: &str,
     environment_of: impl Fn(i32) -> Vec<u8>,
-) -> Vec<i32> {
-    let is_first = |it: &&Stat| containers.get(&it.pid).is_some_and(|own| containers.get(&it.ppid) != Some(own));
+) -> Vec<(i32, String)> {
     let is_marked =
-        |pid: &i32| environment_of(*pid).split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()));
-    all.iter().filter(is_first).map(|it| it.pid).filter(is_marked).collect()
+        |pid: i32| environment_of(pid).split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()));
+    let none = BTreeSet::new();
+    let mut commands = Vec::new();
+    for process in all {
+        let [own, of_parent] = [process.pid, process.ppid].map(|pid| containers.get(&pid).unwrap_or(&none));
+        // Docker itself may run in a container.
+        if let Some(container) = own.difference(of_parent).next()
+            && is_marked(process.pid)
+        {
+            commands.push((process.pid, container.clone()));
+        }
+    }
+    commands
 }
 
 /// Includes the children that their parents have yet to reap. With cgroup v1, they are not among those of the container.
@@ -149,13 +160,14 @@ mod tests {
             process("other", 14, 1, 14),
             process("outside", 15, 1, 15),
         ];
-        let containers: BTreeMap<i32, String> = (10..15).map(|pid| (pid, "db".to_owned())).collect();
+        let containers: BTreeMap<i32, BTreeSet<String>> =
+            (10..15).map(|pid| (pid, BTreeSet::from(["db".to_owned()]))).collect();
         let environment_of = |pid: i32| match pid {
             10 => b"A=1".to_vec(),
             14 => b"MARK=b-1".to_vec(),
             _ => b"A=1\0MARK=a-1".to_vec(),
         };
-        assert_eq!(marked_commands(&all, &containers, "MARK=a-", environment_of), [11]);
+        assert_eq!(marked_commands(&all, &containers, "MARK=a-", environment_of), [(11, "db".to_owned())]);
     }
 
     #[test]
