@@ -187,7 +187,17 @@ impl VolumeAccess<'_> {
         let options = query::UploadToContainerOptionsBuilder::default().path("/").build();
         with_timeout(timeouts::START, self.runtime.client()?.upload_to_container(&self.container, Some(options), body))
             .await
-            .map_err(DockerError::into_start_error)
+            .map_err(DockerError::into_start_error)?;
+        self.sync().await
+    }
+
+    /// Makes a write durable, if the agent can reach the volume's directory. The next one may replace the file that it has saved.
+    async fn sync(&self) -> Result<(), Error> {
+        let Some(dir) = self.runtime.find_volume(self.volume()).await?.and_then(|volume| volume.dir) else {
+            return Ok(());
+        };
+        let synced = tokio::task::spawn_blocking(move || std::fs::File::open(dir).map_or(Ok(()), rustix::fs::syncfs));
+        synced.await.map_err(|error| self.failed(error))?.map_err(|error| self.failed(error))
     }
 
     /// Deletes files, links and empty directories. What cannot be deleted is logged, and stays.
