@@ -3,7 +3,7 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{TransferPhase, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{Constraint, Mode, NodeId, ServiceSpec};
+use goat_core::model::{Constraint, Mode, NodeId, ServiceSpec, Version};
 use goat_core::problems::copies::copy_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::restore_target;
@@ -49,18 +49,21 @@ fn moved() -> Leader {
 
 #[test]
 fn a_worker_does_not_take_over_the_row_of_a_lost_disk_with_its_name() {
-    let mut leader = with_schedule(BackupMethod::Pause);
-    lose(&mut leader, SOURCE);
-    let mut node = join(&mut leader, 11, "w1");
-    leader.done(restore(node, true));
-    finish(&mut leader);
-    let disk = disk_of(&leader, node);
-    for number in [12, 13] {
-        lose(&mut leader, node);
-        node = join(&mut leader, number, "w1");
-        for _ in 0..2 {
-            report(&mut leader, node, &disk);
-            assert_eq!(home(&leader), node);
+    for records_tasks in [true, false] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        lose(&mut leader, SOURCE);
+        let mut node = join(&mut leader, 11, "w1");
+        leader.done(restore(node, true));
+        finish(&mut leader);
+        let mut disk = disk_of(&leader, node);
+        for number in [12, 13] {
+            disk.last_use = if records_tasks { disk_of(&leader, node).last_use } else { Version(0) };
+            lose(&mut leader, node);
+            node = join(&mut leader, number, "w1");
+            for _ in 0..2 {
+                report(&mut leader, node, &disk);
+                assert_eq!(home(&leader), node);
+            }
         }
     }
 }
