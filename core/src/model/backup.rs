@@ -250,6 +250,11 @@ pub const fn is_far_smaller(size_bytes: u64, good_bytes: u64) -> bool {
     size_bytes.saturating_mul(SMALL_PARTS) < good_bytes
 }
 
+/// Whether a backup that follows a small one is small, too. A little new data does not replace what is missing.
+pub const fn is_still_smaller(size_bytes: u64, good_bytes: u64) -> bool {
+    size_bytes < good_bytes - good_bytes / SMALL_PARTS
+}
+
 /// Returns the warning about a backup that is far smaller than the last good one.
 pub fn shrunk_text(volume: &str, size_bytes: u64, earlier_bytes: u64) -> String {
     format!(

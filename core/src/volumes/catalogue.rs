@@ -1,8 +1,8 @@
 //! Decides about the backups of one volume in a store: whether a new one may be made, which are deleted, and which is restored.
 //!
 //! A *small* backup has less than a quarter of the size of the last *good* one of its life and its kind, files or dump. Those of the
-//! other kind that follow it count as small, too. All others are good, and so is one that a user has confirmed.
-//! Only good backups count for the retention.
+//! other kind that follow it count as small, too, and those of its own kind until one has three quarters of that size.
+//! All others are good, and so is one that a user has confirmed. Only good backups count for the retention.
 //!
 //! Dumps with another command than the stored one are a *series* of their own. They may have only a part of the data, or far more,
 //! so neither series is a measure for the other, or displaces it.
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use jiff::civil::Date;
 
 use crate::model::LifeId;
-use crate::model::backup::{Retention, empty_start_text, is_far_smaller};
+use crate::model::backup::{Retention, empty_start_text, is_far_smaller, is_still_smaller};
 use crate::model::text::size;
 
 /// A backup in a store.
@@ -93,6 +93,7 @@ impl Catalogue {
         for other in self.0.iter().filter(|other| other.is_in_series_of(backup)) {
             let measure = &mut good[usize::from(other.is_dump)];
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
+                (Some(own), Some(earlier)) if larger == *measure => is_still_smaller(own, earlier),
                 (Some(own), Some(earlier)) => is_far_smaller(own, earlier),
                 _ => false,
             };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
     BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, FormerStore, KEPT_INCOMPLETE_BACKUPS,
-    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, is_far_smaller, shrunk_text,
+    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, is_still_smaller, shrunk_text,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
@@ -200,7 +200,7 @@ pub(super) fn record_success(
         let TransferProgress { snapshot, total_bytes: size_bytes, output, .. } = transfer.progress.clone();
         // The warning about a small backup stays until the worker has compared this one.
         let good_bytes = before.last.as_ref().map_or(0, |last| last.earlier_bytes);
-        let is_small = !transfer.is_confirmed && is_far_smaller(size_bytes, good_bytes);
+        let is_small = !transfer.is_confirmed && is_still_smaller(size_bytes, good_bytes);
         let earlier_bytes = if is_small { good_bytes } else { 0 };
         row.last = Some(CompletedBackup {
             snapshot,

@@ -201,3 +201,11 @@ fn a_schedule_displaces_its_own_dumps_of_another_command_but_none_by_hand() {
     let backups = [dump("2027-01-01T01", 1, true), dump("2027-01-01T02", 2, false), dump("2027-01-01T03", 3, false)];
     assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T03"]);
 }
+
+#[test]
+fn a_little_growth_after_a_small_backup_displaces_no_good_one() {
+    let mut backups = vec![backup("2027-01-01T01", 100), backup("2027-01-01T02", 20), backup("2027-01-01T03", 74)];
+    assert_eq!(kept(&backups, last(1)).len(), 3);
+    backups.push(backup("2027-01-01T04", 75));
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T04"]);
+}
