@@ -7,6 +7,7 @@ use std::time::Duration;
 use goat_core::model::LifeId;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
+use goat_core::volumes::pg_restore::is_partial_load;
 use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
@@ -70,7 +71,7 @@ pub(super) async fn run(
         }
         let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
         subpaths::check(job, order, name, &staged.dir, remedy.as_deref()).await?;
-        let life = life_after(job, restore, name, &catalogue, &backup);
+        let life = life_after(job, &order.command, restore, name, &catalogue, &backup);
         staged.set_complete(name, backup.id, Some(life)).await?;
         log_step(job.id, "mark");
     }
@@ -88,21 +89,28 @@ pub(super) async fn run(
     }
 }
 
-/// Returns the life that a volume gets with a backup. A side dump does not bring back a life that the volume has lost.
+/// Returns the life that a volume gets with a backup. A side dump or a partial load does not bring back a life that the volume has lost.
 fn life_after(
     job: &Job<'_>,
+    command: &[String],
     restore: &RestoreOrder,
     name: &str,
     catalogue: &Catalogue,
     backup: &StoredBackup,
 ) -> LifeId {
     let present = restore.present_life.parse().unwrap_or(LifeId::ADOPTED);
-    if name != restore.volume || present == backup.life || !catalogue.is_side_dump(backup) {
+    if name != restore.volume || present == backup.life {
         return backup.life;
     }
+    let (reason, remedy) = if catalogue.is_side_dump(backup) {
+        ("was made by hand with another command, and may have only a part of the data", "a regular one is restored")
+    } else if is_partial_load(command) {
+        ("is loaded only in part by this command", "all of it is loaded")
+    } else {
+        return backup.life;
+    };
     job.warn(&format!(
-        "the dump {:.8} was made by hand with another command, and may have only a part of the data; no backup is made until a \
-         regular one is restored, or until `goatctl volume backup {name} --confirm`",
+        "the dump {:.8} {reason}; no backup is made until {remedy}, or until `goatctl volume backup {name} --confirm`",
         backup.id
     ));
     LifeId::beginning_with(job.id.bits(), name)
