@@ -1,6 +1,7 @@
 //! `volume backup` and `backups`.
 
 use goat_core::model::backup::{empty_start_text, place_of};
+use goat_core::volumes::pg_restore;
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{
     BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, SetBackupsRequest, VolumeBackups,
@@ -197,12 +198,31 @@ fn warn_about_operator(name: &str, command: &[String]) {
     }
 }
 
+/// Returns the harm that `pg_restore -t` may do with exit code 0.
+fn risks_of_table_load(command: &[String]) -> Vec<&'static str> {
+    let mut calls = pg_restore::calls(command);
+    calls.retain(|call| call.has("table"));
+    let mut risks = Vec::new();
+    if calls.iter().any(|call| call.has("clean")) {
+        risks.push("with --clean, so the table loses its keys, indexes and triggers");
+    }
+    if calls.iter().any(|call| !call.has("strict-names")) {
+        risks.push("without --strict-names, so a name that matches nothing, such as public.TABLE, counts as loaded");
+    }
+    risks
+}
+
 /// Warns of a load that may succeed without bringing the data back.
 pub fn warn_about_load(name: &str, command: &[String]) {
     warn_about_operator(name, command);
     if has_unchecked_pipe(command) {
         print_stderr(&format!(
             "warning: the load of {name} has a pipe, so one that breaks off may count as loaded; run it with `bash -o pipefail -c`"
+        ));
+    }
+    for risk in risks_of_table_load(command) {
+        print_stderr(&format!(
+            "warning: the load of {name} has `pg_restore -t` {risk}; see \"Load one table\" in docs/backups.md"
         ));
     }
     if only_writes_files(command) {
@@ -441,6 +461,14 @@ mod tests {
         };
         assert!(has_hint(&refusal, false));
         assert!(!has_hint(&refusal, true) && !has_hint("wrong password", false));
+    }
+
+    #[test]
+    fn the_load_of_a_table_must_keep_its_keys_and_check_its_name() {
+        let risks = |options: &str| risks_of_table_load(&[format!("pg_restore {options}")]);
+        assert!(matches!(risks("-c -t a --strict-names")[..], [risk] if risk.starts_with("with --clean")));
+        assert!(matches!(risks("-a --table=a")[..], [risk] if risk.starts_with("without --strict-names")));
+        assert!(risks("--clean").is_empty() && risks("-a --strict-names -t a -f b && psql -c c").is_empty());
     }
 
     #[test]
