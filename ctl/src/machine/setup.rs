@@ -142,7 +142,10 @@ async fn check_membership(client: &Client, machine: &NewMachine, members: &Membe
     let name = &machine.name;
     let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != client.get_status().await?.cluster_id;
     if is_foreign_worker || (remote.has("manager") && members.manager_on(remote).is_none()) {
-        let hint = format!("run `goatctl machine rm {}` with that cluster's context", remote.ssh.destination);
+        let hint = format!(
+            "run `goatctl machine rm {}`, and repeat this command; if it is of another cluster, remove it with that cluster's context",
+            remote.ssh.destination
+        );
         return Err(remote.failure("it belongs to another cluster, or was removed from this one", hint));
     }
     // The worker of an interrupted attempt may have registered since `members` was read.

@@ -23,6 +23,7 @@ use crate::wait::WaitOutcome;
 const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
+const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
@@ -55,9 +56,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     }
     backup::warn_about_load(&name, &load_command);
     if keeps_later_tables(&load_command) && !wait.wait.quiet {
-        print_stderr(
-            "tables that were created after the backup stay; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md",
-        );
+        print_stderr(LATER_TABLES_NOTE);
     }
     let volumes = context.client.list_volumes().await?;
     if !load_command.is_empty()
@@ -83,16 +82,25 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         new_volume: new_name.unwrap_or_default(),
         volume: name.clone(),
     };
+    let server = loading_service(&request, &volumes).unwrap_or("SERVICE").to_owned();
     let started = start(context, request, &volumes).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
-            "if damaged files keep the task from starting, save them and start empty: `goatctl service scale SERVICE 0 && \
+            "if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
              goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
-             goatctl service scale SERVICE 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
+             goatctl service scale {server} 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
         )),
         false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
         false => failure,
     })
+}
+
+/// Returns the service that loads a dump into its own volume, if only one mounts that.
+fn loading_service<'a>(request: &RestoreVolumeRequest, volumes: &'a [Volume]) -> Option<&'a str> {
+    match steps::services_of(volumes, &request.volume) {
+        [only] if request.new_volume.is_empty() => Some(only.as_str()),
+        _ => None,
+    }
 }
 
 async fn start(
@@ -475,6 +483,15 @@ mod tests {
         let keeps = |line: &str| keeps_later_tables(&[line.to_owned()]);
         assert!(keeps("pg_restore -d app --clean"));
         assert!(!keeps("pg_restore -d postgres --clean --create") && !keeps("mysql app"));
+    }
+
+    #[test]
+    fn a_hint_names_the_only_service_of_the_loaded_volume() {
+        let volumes = [Volume { name: "data".into(), services: vec!["db".into()], ..Volume::default() }];
+        let mut request = RestoreVolumeRequest { volume: "data".into(), ..Default::default() };
+        assert_eq!(loading_service(&request, &volumes), Some("db"));
+        request.new_volume = "rehearsal".into();
+        assert_eq!(loading_service(&request, &volumes), None);
     }
 
     #[test]
