@@ -197,6 +197,16 @@ def test_a_backup_whose_data_is_pruned_meanwhile_is_no_success(cluster: Cluster,
     expect(cluster.refusal("volume", "backup", "data", "--pause", *store), "the store has lost a file")
 
 
+@pytest.mark.full
+@pytest.mark.parametrize(("part", "problem"), [("index", "the store has lost a file"), ("snapshots", "cannot be read")])
+def test_the_cache_hides_no_upload_that_was_cut_short(cluster: Cluster, directory: Path, hook: Path, part: str, problem: str) -> None:
+    (cluster.files("data") / "db").write_text("rows")
+    # Before 0.17, the tag with the size replaces the snapshot.
+    hook.write_text(f'case $1 in backup | tag) {REAL_RESTIC} "$@"; truncate -s 50 {directory}/store/{part}/*; exit;; esac')
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "backup", "data", "--pause", *store), problem)
+
+
 def test_a_path_that_no_restore_could_create_is_not_saved(cluster: Cluster, directory: Path) -> None:
     longest = "/".join(["d" * 199] * 19) + "d"
     cluster.goatctl("exec", "db.1", "--", "mkdir", "-p", f"/data/{longest}")

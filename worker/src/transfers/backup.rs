@@ -84,7 +84,7 @@ pub(super) async fn run(
         }
         _ => {
             // Another program may have removed the lock, and pruned the new data.
-            check_store(job, &restic, true).await?;
+            check_store(job, &restic).await?;
             let deleted = retention::run(job, &restic, backup, name, settings.retention).await;
             deleted.map_err(|error| Error {
                 text: format!("it was sent, but old ones were not deleted: {}", error.text),
@@ -174,7 +174,7 @@ async fn open_store(
     if origin.is_confirmed {
         job.machine.set_incomplete(name, false).await;
     }
-    check_store(job, restic, false).await
+    check_store(job, restic).await
 }
 
 /// Refuses files that restic would save without an error, and that no restore would bring back.
@@ -207,8 +207,8 @@ async fn warn_of_omissions(job: &Job<'_>, order: &TransferOrder, name: &str) {
 }
 
 /// Refuses a store that has lost data which the new backup may refer to.
-async fn check_store(job: &Job<'_>, restic: &Restic<'_>, uses_cache: bool) -> Result<(), Error> {
-    match restic.lost_pack(uses_cache).await {
+async fn check_store(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
+    match restic.lost_pack().await {
         Ok(None) => {}
         Ok(Some(report)) => {
             return Err(job.report_loss(format!(

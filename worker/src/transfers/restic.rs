@@ -136,8 +136,8 @@ impl<'a> Restic<'a> {
     }
 
     /// Reads only the store itself. restic 0.14 takes damage in the node's cache for damage of the store.
-    pub const fn without_cache(self) -> Self {
-        Self { uses_cache: false, ..self }
+    pub const fn without_cache(&self) -> Self {
+        Self { uses_cache: false, ..*self }
     }
 
     pub fn store(&self) -> &str {
@@ -350,11 +350,11 @@ impl<'a> Restic<'a> {
     }
 
     /// Returns restic's report of a file that the store has lost. A backup relies on the index, and does not store that data again.
-    /// The node's cache saves the download of the index, and hides damage to it.
-    pub async fn lost_pack(&self, uses_cache: bool) -> Result<Option<String>, Error> {
-        let cache = if uses_cache { "--with-cache" } else { "--no-cache" };
-        let check =
-            async || self.start(&["--no-lock", "check", cache], Path::new("/"))?.follow_check(LIST_TIMEOUT).await;
+    /// The node's cache would hide damage to the index.
+    pub async fn lost_pack(&self) -> Result<Option<String>, Error> {
+        let check = async || {
+            self.start(&["--no-lock", "check", "--no-cache"], Path::new("/"))?.follow_check(LIST_TIMEOUT).await
+        };
         // Without a lock, a file that another program has just pruned seems to be lost once.
         if check().await?.is_none() { Ok(None) } else { check().await }
     }

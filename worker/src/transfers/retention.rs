@@ -30,7 +30,8 @@ pub(super) async fn run(
     // The agent that has made the backup may have been of an earlier version.
     let Some(new) = snapshots.iter().rfind(|it| it.is_of(job.id)).map(Snapshot::stored) else {
         if !job.progress().snapshot.is_empty() {
-            return Err(job.report_loss("the new backup is no longer in the store; repeat it"));
+            return Err(job.report_loss("the new backup is no longer in the store, or cannot be read; if `restic check` cannot load a snapshot, delete its \
+                 file in the store's directory snapshots; repeat the backup"));
         }
         postpone(job, "the new backup was not found in the store");
         return Ok(());
@@ -89,7 +90,8 @@ fn take_repeated(snapshots: &mut Vec<Snapshot>, cluster: &str) -> Vec<Snapshot> 
 
 /// Returns the backups, the new one with the size that restic has reported.
 async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snapshot>, Error> {
-    let mut snapshots = restic.snapshots(name).await?;
+    // The cache has a snapshot as it was sent, even if the store has kept only a part.
+    let mut snapshots = restic.without_cache().snapshots(name).await?;
     let saved = job.progress();
     // An agent that has restarted does not know the size.
     if !saved.snapshot.is_empty()
