@@ -207,6 +207,19 @@ def test_the_cache_hides_no_upload_that_was_cut_short(cluster: Cluster, director
     expect(cluster.refusal("volume", "backup", "data", "--pause", *store), problem)
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("damage", ["rm -f index/*", "truncate -s 50 $(ls -S data/*/* | head -1)"], ids=["index", "contents"])
+def test_a_backup_whose_prune_damages_the_store_is_no_success(cluster: Cluster, directory: Path, hook: Path, damage: str) -> None:
+    rows = os.urandom(100_000).hex()
+    save(cluster, directory, rows, "--keep-last", 1)
+    hook.write_text(f'case "$*" in *--dry-run) ;; forget*) {REAL_RESTIC} "$@"; cd {directory}/store && {damage}; exit;; esac')
+    expect(cluster.refusal("volume", "backup", "data"), "old ones were deleted", "may be damaged", "rebuild-index")
+    hook.unlink()
+    restic(directory / "store", "rebuild-index")
+    cluster.goatctl("volume", "backup", "data")
+    assert restored(cluster) == rows
+
+
 def test_a_path_that_no_restore_could_create_is_not_saved(cluster: Cluster, directory: Path) -> None:
     longest = "/".join(["d" * 199] * 19) + "d"
     cluster.goatctl("exec", "db.1", "--", "mkdir", "-p", f"/data/{longest}")

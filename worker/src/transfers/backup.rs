@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::try_join;
 use goat_core::model::LifeId;
-use goat_core::model::backup::{BackupMethod, BackupSettings};
+use goat_core::model::backup::{BackupMethod, BackupSettings, Retention};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
@@ -18,7 +18,7 @@ use super::restic::process::{Process, is_full, is_locked, is_silent};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{dump, file_search, image_volumes, omissions, pauses, retention, substitutes};
+use super::{dump, file_search, image_volumes, omissions, pauses, read_back, retention, substitutes};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -82,20 +82,29 @@ pub(super) async fn run(
             let tags = tags().await?;
             save_dump(job, restic.start_backup(name, &tags, None, true)?, order, backup, name).await
         }
-        _ => {
-            // Another program may have removed the lock, and pruned the new data.
-            check_store(job, &restic).await?;
-            let deleted = retention::run(job, &restic, backup, name, settings.retention).await;
-            deleted.map_err(|error| Error {
-                text: format!("it was sent, but old ones were not deleted: {}", error.text),
-                ..error
-            })
-        }
+        _ => finish(job, &restic, backup, name, settings.retention).await,
     };
     match result {
         Err(error) if phase == TransferPhase::Copying => Err(clean_up_after(job, &restic, backup, error).await),
         result => result,
     }
+}
+
+/// Checks the new backup, and deletes those that have expired. No task waits for this.
+async fn finish(
+    job: &Job<'_>,
+    restic: &Restic<'_>,
+    backup: &BackupOrder,
+    name: &str,
+    retention: Retention,
+) -> Result<(), Error> {
+    // Another program may have removed the lock, and pruned the new data.
+    check_store(job, restic).await?;
+    let has_pruned = retention::run(job, restic, backup, name, retention).await.map_err(|error| Error {
+        text: format!("it was sent, but old ones were not deleted: {}", error.text),
+        ..error
+    })?;
+    if has_pruned { read_back::check_pruned(job, restic).await } else { Ok(()) }
 }
 
 /// Refuses a writer that would go on. A pause reaches all tasks, and a stop only those that mount the volume by name.

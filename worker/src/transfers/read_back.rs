@@ -77,3 +77,20 @@ pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Erro
     }
     Err(error)
 }
+
+/// Fails if the store has not kept what a prune has written: the index, and data of the backups that stay.
+pub(super) async fn check_pruned(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
+    job.note("checking the backups that stay");
+    // Without a lock, a file that another program has just pruned seems to be lost once.
+    if restic.check_structure().await.is_ok() {
+        return Ok(());
+    }
+    // The new backup is not reported as lost: it may be whole, and the one before it may be deleted.
+    restic.check_structure().await.map_err(|error| {
+        Error::permanent(format!(
+            "it was sent and old ones were deleted, but the store then failed its check, so the backups that stay may be damaged; \
+             if `restic -r STORE check` confirms that, run `restic -r STORE rebuild-index`, and repeat the backup; {}",
+            error.text
+        ))
+    })
+}

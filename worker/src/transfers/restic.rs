@@ -379,6 +379,13 @@ impl<'a> Restic<'a> {
         }
     }
 
+    /// Fails if any backup needs a file that is missing, cut short or not in the index. Uses no cache of the node, and reads no contents.
+    pub async fn check_structure(&self) -> Result<(), Error> {
+        let mut process = self.start(&["--no-lock", "check"], Path::new("/"))?;
+        let mut status = String::new();
+        process.follow(READ_BACK_STALL, |line| update_status(&mut status, line)).await
+    }
+
     /// Whether the store has a file of data whose id begins like this.
     pub async fn has_pack(&self, id: &str) -> Result<bool, Error> {
         Ok(self.run(&["--no-lock", "list", "packs"], LIST_TIMEOUT).await?.contains(id))

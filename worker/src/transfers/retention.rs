@@ -11,13 +11,14 @@ use super::restic::Restic;
 use super::restic::process::is_locked;
 use super::restic::snapshot::{Snapshot, catalogue};
 
+/// Returns whether it has deleted backups.
 pub(super) async fn run(
     job: &Job<'_>,
     restic: &Restic<'_>,
     order: &BackupOrder,
     name: &str,
     retention: Retention,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     job.note("comparing it with earlier backups");
     // A new id would end the download of a restore that has chosen this backup.
     if !order.is_store_read
@@ -34,7 +35,7 @@ pub(super) async fn run(
                  file in the store's directory snapshots; repeat the backup"));
         }
         postpone(job, "the new backup was not found in the store");
-        return Ok(());
+        return Ok(false);
     };
     // A backup that has failed takes the place of no other, and goes with the next one of its life that expires.
     let mut failed: Vec<Snapshot> = snapshots.extract_if(.., |it| it.is_of_any(&order.failed_transfers)).collect();
@@ -52,25 +53,27 @@ pub(super) async fn run(
     read_back::check_known(job, restic, order.is_confirmed).await?;
     let mut expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
     if expired.is_empty() {
-        return Ok(());
+        return Ok(false);
     }
     if order.is_store_read {
         postpone(job, "a restore reads the store");
-        return Ok(());
+        return Ok(false);
     }
     expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
     read_back::check(job, restic).await?;
     // The store is sound, so the next backup can tell whether this one is small.
     if let Some(error) = size_error {
         postpone(job, &error.text);
-        return Ok(());
+        return Ok(false);
     }
     job.note("deleting old backups");
     match restic.prune(&expired).await {
-        Err(error) if is_locked(&error) => postpone(job, &error.text),
-        pruned => pruned?,
+        Err(error) if is_locked(&error) => {
+            postpone(job, &error.text);
+            Ok(false)
+        }
+        pruned => pruned.map(|()| true),
     }
-    Ok(())
 }
 
 /// Takes out the backups of a cluster that their transfer has made again, as after a restart of the agent.
