@@ -38,7 +38,7 @@ use tracing::debug;
 use super::file_search::has_entries;
 use super::job::{Error, Machine, blocking};
 use crate::runtime::process::supervise::reset_oom_score;
-use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, repository_in};
+use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, is_silent, repository_in};
 use snapshot::{SIZE_TAG, Snapshot, TAG};
 
 pub(super) const DUMP_FILE: &str = "dump";
@@ -112,10 +112,10 @@ fn update_status(status: &mut String, line: &str) -> bool {
     !new.is_empty() && std::mem::replace(status, new.to_owned()) != new
 }
 
-/// Adds the remedy to the error of a command that has read all backups.
+/// Adds the remedy to the error of a command that has read all backups. Silence is no sign of damage.
 fn with_remedy(error: Error) -> Error {
     let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
-    if error.is_permanent { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
+    if error.is_permanent && !is_silent(&error) { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
 }
 
 /// Ends the processes that were interrupted, and removes their locks. Never returns while the machine exists.
@@ -437,6 +437,13 @@ mod tests {
         let mut status = String::new();
         let lines = ["[0:01] 0.00%  0 / 2 packs", "", "[0:02] 0.00%  0 / 2 packs", "[0:03] 50.00%  1 / 2 packs"];
         assert_eq!(lines.map(|line| update_status(&mut status, line)), [true, false, false, true]);
+    }
+
+    #[test]
+    fn a_silent_store_is_no_reason_to_delete_a_backup() {
+        let advises = |text: &str| with_remedy(Error::permanent(text)).text.contains("restic forget");
+        assert!(advises("the store /s: Fatal: repository contains errors"));
+        assert!(!advises("the store /s has not answered for 600 s"));
     }
 
     #[test]
