@@ -218,7 +218,8 @@ impl<'a> Restic<'a> {
         match listed {
             Err(error) if may_create && is_absent(&error) => {
                 self.check_has_no_keys().await?;
-                self.run(&["init"], OPEN_TIMEOUT).await?;
+                // The store has answered, and its creation takes several requests in a row.
+                self.run(&["init"], LIST_TIMEOUT).await?;
                 Ok(Vec::new())
             }
             Err(error) if self.store().starts_with('/') && is_absent(&error) => {
