@@ -85,6 +85,9 @@ pub struct VolumeBackups {
     /// The paths at which tasks mounted the volume when a dump was made last.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dump_targets: Vec<String>,
+    /// The target and the subpath of each mount through which the last regular dump may have read the volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub dump_mounts: Vec<(String, String)>,
     /// When a user has last given up the copy in use; 0 if none has.
     #[serde(default, skip_serializing_if = "is_default")]
     pub given_up_at_ms: u64,

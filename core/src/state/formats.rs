@@ -81,6 +81,7 @@ impl Versioned for VolumeBackups {
             |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty() || last.has_other_command;
         if self.life.is_some()
             || !self.dump_targets.is_empty()
+            || !self.dump_mounts.is_empty()
             || self.given_up_at_ms > 0
             || !self.incomplete.is_empty()
             || self.saved_copy.is_some()

@@ -85,3 +85,38 @@ pub(super) fn check_load(state: &State, row: &Transfer, spec: &ServiceSpec) -> R
         _ => Ok(()),
     }
 }
+
+/// Whether one of two paths contains the other.
+pub(super) fn overlaps(one: &str, other: &str) -> bool {
+    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
+}
+
+/// Refuses a dump or a load in a task that has another part of the volume than the last dump has read.
+pub(super) fn check_subpaths(state: &State, row: &Transfer, spec: &ServiceSpec) -> Result<(), String> {
+    let name = &row.volumes[0];
+    let Some(known) = state.backups_of(name) else { return Ok(()) };
+    let remedy = match &row.work {
+        // A dump with another command or service belongs to another series.
+        TransferWork::Backup(settings) if !row.is_confirmed && settings.method == known.settings.method => {
+            format!("to let its dumps displace the earlier ones, run `goatctl volume backup {name} --confirm`")
+        }
+        // A major upgrade loads into another subpath on purpose.
+        TransferWork::Load { service, .. } if service.is_empty() => {
+            format!("to replace that data, add --service {}", spec.name)
+        }
+        _ => return Ok(()),
+    };
+    let dumped = &known.dump_mounts;
+    let has_dumped_data =
+        mounts_of(spec, name).any(|it| dumped.iter().any(|(_, subpath)| overlaps(&it.subpath, subpath)));
+    for mount in mounts_of(spec, name).filter(|it| !dumped.contains(&(it.target.clone(), it.subpath.clone()))) {
+        // A mount at a new target is harmless while the task still has the data.
+        if let Some((_, earlier)) = dumped.iter().find(|(target, _)| *target == mount.target || !has_dumped_data) {
+            return Err(format!(
+                "{} mounts the subpath {:?} of {name}, but the last dump is of {earlier:?}, so the command may reach other data; {remedy}",
+                spec.name, mount.subpath
+            ));
+        }
+    }
+    Ok(())
+}

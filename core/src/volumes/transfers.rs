@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::commands::{candidates, check_load, is_step, writes};
+use super::commands::{candidates, check_load, check_subpaths, is_step, overlaps, writes};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::{schedules, stops, turns};
 use crate::codec::LIVES_FORMAT;
@@ -503,9 +503,8 @@ fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), S
     let name = &row.volumes[0];
     let Some(spec) = state.spec_of(task) else { return Ok(()) };
     check_load(state, row, spec)?;
+    check_subpaths(state, row, spec)?;
     let Some(known) = state.backups_of(name) else { return Ok(()) };
-    let overlaps =
-        |own: &str, earlier: &str| Path::new(own).starts_with(earlier) || Path::new(earlier).starts_with(own);
     let at_targets =
         || spec.mounts.iter().filter(|mount| known.dump_targets.iter().any(|earlier| overlaps(&mount.target, earlier)));
     if row.is_confirmed || at_targets().any(|mount| may_be_named(mount, spec, name)) {

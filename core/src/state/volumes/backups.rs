@@ -116,6 +116,7 @@ pub(in crate::state) fn set_backups(
         failure: None,
         life: None,
         dump_targets: before.map(|before| before.dump_targets.clone()).unwrap_or_default(),
+        dump_mounts: before.map(|before| before.dump_mounts.clone()).unwrap_or_default(),
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
         incomplete: before.map(|before| before.incomplete.clone()).unwrap_or_default(),
         saved_copy: None,
@@ -190,8 +191,13 @@ pub(super) fn record_success(
     if !has_other_secrets && !is_other {
         row.failure = None;
     }
-    if has_lives && matches!(settings.method, BackupMethod::Dump { .. }) {
-        row.dump_targets = targets_of(apply.state, volume);
+    if has_lives && let BackupMethod::Dump { service, .. } = &settings.method {
+        row.dump_targets = mounts_of(apply.state, volume, "").into_iter().map(|(target, _)| target).collect();
+        row.dump_targets.dedup();
+        // Next to a schedule of files, the dumps by hand are the only ones.
+        if !is_other || !matches!(before.settings.method, BackupMethod::Dump { .. }) {
+            row.dump_mounts = mounts_of(apply.state, volume, service);
+        }
     }
     if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
         // It may have only a part of the data, so it stands for no earlier backup or copy.
@@ -220,13 +226,14 @@ fn saved_copy(apply: &Apply<'_>, volume: &str) -> Option<SavedCopy> {
     Some(SavedCopy { node: copy.node, last_use: copy.last_use, at_ms: apply.now_ms })
 }
 
-/// Returns the first few paths at which tasks mount a volume.
-fn targets_of(state: &State, name: &str) -> Vec<String> {
+/// Returns the first few targets and subpaths with which the tasks of a service mount a volume; those of all if `service` is empty.
+fn mounts_of(state: &State, name: &str, service: &str) -> Vec<(String, String)> {
     let names = [name.to_owned()];
     let specs = state.tasks_mounting(&names).filter_map(|task| state.spec_of(task));
+    let specs = specs.filter(|spec| service.is_empty() || spec.name == service);
     let mounts = specs.flat_map(|spec| spec.mounts.iter().filter(|mount| may_be_named(mount, spec, name)));
-    let targets: BTreeSet<&String> = mounts.map(|mount| &mount.target).collect();
-    targets.into_iter().take(MAX_PER_SERVICE).cloned().collect()
+    let paths: BTreeSet<_> = mounts.map(|mount| (mount.target.clone(), mount.subpath.clone())).collect();
+    paths.into_iter().take(MAX_PER_SERVICE).collect()
 }
 
 /// Records what the worker has learned about a saved backup from the store: its final id, and whether it is lost or far smaller.

@@ -1,12 +1,13 @@
 //! Other services wait for a load that they would spoil.
 
+use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{blocker, command_task};
+use goat_core::volumes::transfers::{TransferReport, blocker, command_task, plan_report};
 
-use super::backups::store;
+use super::backups::{follow_schedule, scheduled, store};
 use super::{DB, SOURCE, TRANSFER, advance_to, phase, report, running};
 use crate::support::{Leader, Registration, plain_spec, restarting};
 use crate::volumes::mounting;
@@ -110,6 +111,54 @@ fn a_load_runs_in_the_writing_server_or_nowhere() {
     leader.update(DB, |spec| spec.mode = Mode::Replicated { replicas: 0 });
     leader.run_workers();
     assert_eq!(chosen(&leader), None);
+}
+
+/// Dumps the subpath `v16` at `/data`, and then changes the mount.
+fn remounted_after_dump(target: &str, subpath: &str) -> Leader {
+    let mut spec = mounting("data", 1);
+    spec.mounts[0].target = "/data".into();
+    spec.mounts[0].subpath = "v16".into();
+    let mut leader =
+        scheduled(running(spec), BackupMethod::Dump { command: vec!["dump".into()], service: String::new() });
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.update(DB, |spec| {
+        spec.mounts[0].target = target.into();
+        spec.mounts[0].subpath = subpath.into();
+    });
+    leader.run_workers();
+    leader.run_workers_after(60_000);
+    leader
+}
+
+#[test]
+fn a_dump_or_a_load_in_another_subpath_needs_the_word_of_the_user() {
+    let mounts = [("/data", "v17", true), ("/new", "v17", true), ("/data", "", true), ("/new", "v16", false)];
+    for (target, subpath, is_other) in mounts {
+        for (is_load, is_meant) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut leader = remounted_after_dump(target, subpath);
+            let work = if is_load {
+                let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+                let service = if is_meant { mounting("data", 1).name } else { String::new() };
+                TransferWork::Load { backup, command: vec!["load".into()], service }
+            } else {
+                leader.state.transfer(TRANSFER).expect("it is done").work.clone()
+            };
+            let id = goat_core::model::TransferId::from_bits(2);
+            let is_confirmed = is_meant && !is_load;
+            let start = TransferChange::Start { id, volumes: vec!["data".into()], node: SOURCE, work, is_confirmed };
+            leader.done(Action::ChangeTransfers(start));
+            let prepared = TransferReport {
+                id,
+                phase: TransferPhase::Preparing,
+                progress: Default::default(),
+                result: Some(Ok(())),
+            };
+            let change = plan_report(&leader.state, SOURCE, &prepared).expect("nothing blocks it");
+            let is_refused = matches!(change, TransferChange::Fail { .. });
+            assert_eq!(is_refused, is_other && !is_meant, "{subpath} at {target}: {change:?}");
+        }
+    }
 }
 
 #[test]
