@@ -86,7 +86,8 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     let started = start(context, request, &volumes).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(format!(
-            "if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
+            "if the service was scaled down, scale it up until a task mounts {name}; \
+             if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
              goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
              goatctl service scale {server} 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
         )),
