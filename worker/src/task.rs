@@ -78,6 +78,8 @@ pub struct Assignment {
     pub required_data: Vec<v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node.
     pub arriving_volumes: Vec<String>,
+    /// The container on this node that a transfer stops for the task.
+    pub resumed_container: Option<String>,
     /// The targets of the archives that an update has changed since the slot's last start. None in a rollback.
     pub updated_archives: Vec<String>,
     /// Whether the task belongs to a job, which its spec does not say.
@@ -141,6 +143,7 @@ impl Assignment {
             }),
             required_data: wire.required_data,
             arriving_volumes: wire.arriving_volumes,
+            resumed_container: Some(wire.resumed_container).filter(|id| !id.is_empty()),
             updated_archives: wire.updated_archives,
             is_job: wire.is_job,
             volume_lives: wire.volume_lives,

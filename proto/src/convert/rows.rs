@@ -124,6 +124,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         spec: None,
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        resumed_container: String::new(),
         updated_archives: Vec::new(),
         is_job: false,
         volume_lives: Default::default(),

@@ -226,6 +226,10 @@ impl Runtime for DockerRuntime {
         images::login::check(&self.socket, registry, login).await
     }
 
+    async fn resumed_image(&self, request: &StartRequest) -> Result<Option<String>, Error> {
+        container::resume::image(self, request).await
+    }
+
     async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
         create::health_check(self, request).await
     }

@@ -216,3 +216,25 @@ async fn a_task_reads_its_secret_from_memory() {
     TaskFiles::without_managers(node).remove(request.meta.task);
     assert!(!dir.exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_successor_of_a_transfer_keeps_its_image_and_needs_its_devices() {
+    let Some(daemon) = daemon::with_image(Options::default()).await else { return };
+    let runtime = DockerRuntime::new(NodeId::from_bits(1), daemon.socket(), daemon.agent_dir.path());
+    docker(&daemon, &["tag", IMAGE, "moving:1"]);
+    let incumbent = docker(&daemon, &["create", "moving:1", "true"]);
+    let device = daemon.agent_dir.path().join("device").display().to_string();
+    let mut spec = ServiceSpec { image: text("moving:1"), args: vec![text("true")], ..ServiceSpec::default() };
+    spec.container.devices = vec![Device { source: device.clone(), target: text("/dev/x"), permissions: text("r") }];
+    let successor = StartRequest { resumed_container: Some(incumbent.clone()), ..request(spec) };
+    assert_eq!(runtime.resumed_image(&successor).await, Ok(Some(text("moving:1"))));
+
+    docker(&daemon, &["commit", &incumbent, "moving:1"]);
+    let id = docker(&daemon, &["inspect", "--format={{.Image}}", &incumbent]);
+    assert_eq!(runtime.resumed_image(&successor).await, Ok(Some(id)));
+
+    let error = runtime.create(&successor).await.expect_err("the device is missing");
+    assert!(format!("{error:?}").contains("which does not exist on this node"), "{error:?}");
+    std::os::unix::fs::symlink("/dev/null", device).expect("linked");
+    create(&runtime, &successor).await;
+}

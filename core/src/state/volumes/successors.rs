@@ -43,6 +43,16 @@ impl State {
             .map_or(Vec::new(), |row| row.volumes.clone())
     }
 
+    /// Returns the container whose image the successor of a transfer keeps; `None` if that ran on another node.
+    pub fn resumed_container(&self, task: &Task) -> Option<&str> {
+        self.transfer_succeeded_by(task)?;
+        let is_same = |other: &&Task| other.node == task.node && other.spec_version == task.spec_version;
+        // A successor that ran and was cancelled keeps its handover.
+        let mut earlier = self.tasks_of_slot(task.service, task.slot).rev();
+        let incumbent = earlier.find(|other| other.id != task.id && other.handover.is_none());
+        incumbent.filter(is_same)?.container_id.as_deref()
+    }
+
     /// Whether tasks use a transfer's volumes on its node.
     pub(crate) fn is_in_place(&self, row: &Transfer) -> bool {
         self.are_volumes_on(&row.volumes, row.node)

@@ -9,6 +9,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "addresses",
             "required_data",
             "arriving_volumes",
+            "resumed_container",
             "updated_archives",
             "volume_lives",
             "units",

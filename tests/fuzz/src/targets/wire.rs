@@ -106,6 +106,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         traceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".into(),
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        resumed_container: String::new(),
         updated_archives: Vec::new(),
         is_job: false,
         volume_lives: Default::default(),

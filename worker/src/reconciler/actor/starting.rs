@@ -1,5 +1,7 @@
 //! The part of a task's life before its program runs: prepares, creates and starts it.
 
+use std::sync::Arc;
+
 use goat_core::model::{FailureReason, PullPolicy, TaskState};
 use goat_observe::child_span;
 use goat_system::clock;
@@ -57,6 +59,7 @@ impl Actor {
     }
 
     async fn try_start(&mut self, request: &mut StartRequest) -> Result<(), StartAborted> {
+        self.keep_image(request).await?;
         let stages = self.stages.clone();
         for stage in &stages.in_order {
             self.prepare(stage.as_ref(), request).await?;
@@ -102,6 +105,23 @@ impl Actor {
                 }
                 Err(error) => return Err(self.handle_error(error).await),
             }
+        }
+    }
+
+    /// Gives the successor of a transfer the image that has run. A transfer must not deploy what the tag names by now.
+    async fn keep_image(&mut self, request: &mut StartRequest) -> Result<(), StartAborted> {
+        let resumed = self.runtime.resumed_image(request).await;
+        match resumed {
+            Ok(Some(image)) => {
+                let spec = Arc::make_mut(&mut request.spec);
+                spec.image = image;
+                if spec.pull == PullPolicy::Always {
+                    spec.pull = PullPolicy::Missing;
+                }
+                Ok(())
+            }
+            Ok(None) => Ok(()),
+            Err(error) => Err(self.handle_error(error).await),
         }
     }
 

@@ -10,6 +10,7 @@ pub(super) mod inspect;
 pub(super) mod labels;
 mod permit;
 mod ports;
+pub(super) mod resume;
 pub(super) mod seeds;
 pub(super) mod settings;
 pub(super) mod stop;

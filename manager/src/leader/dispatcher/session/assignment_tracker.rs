@@ -190,6 +190,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         let mut assignment = convert::assignment(&state.with_borrowed(task), &service.spec.name, desired);
         assignment.is_held = is_held && desired == goat_core::model::Desired::Running;
         assignment.arriving_volumes = state.arriving_volumes(task);
+        assignment.resumed_container = state.resumed_container(task).unwrap_or_default().into();
         assignment.updated_archives = goat_core::volumes::node_data::updated_archives(state, task);
         assignment.is_job = spec.job.is_some();
         let lives = goat_core::state::lives_of(state, task).into_iter();

@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, followers, inspect, permit, ports, seeds, subpaths, volume_owners};
+use super::{agent_mounts, followers, inspect, permit, ports, resume, seeds, subpaths, volume_owners};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -28,6 +28,9 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     for _ in 0..2 {
         let created = create_named(runtime, &name, request).await;
         volume_owners::put_back(&owners, &request.spec.container.user);
+        if created.is_ok() {
+            resume::check_paths(runtime, request).await?;
+        }
         let error = match created {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
             Ok(handle) => {
