@@ -227,6 +227,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
         Err(Error::Unsupported { problem: "this runtime has no images".into() })
     }
 
+    /// Returns a name for the image of [`StartRequest::resumed_container`]; `None` if the container or its image is gone.
+    async fn resumed_image(&self, _request: &StartRequest) -> Result<Option<String>, Error> {
+        Ok(None)
+    }
+
     /// Returns the health check of a task, which may be that of its image. Fails like `create` if the image is missing.
     async fn health_check(&self, request: &StartRequest) -> Result<Option<HealthCheck>, Error> {
         Ok(request.meta.health.clone())
