@@ -132,8 +132,11 @@ impl Filter {
             Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),
             Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
+            // A successor would be cancelled there as misplaced, and created again without end.
             Self::Constraint
-                if request.resumes_on == Some(node.id) && request.state.has_mounts_of_last_start(request.task) =>
+                if request.resumes_on == Some(node.id)
+                    && request.task.handover.is_none()
+                    && request.state.has_mounts_of_last_start(request.task) =>
             {
                 true
             }
