@@ -55,7 +55,7 @@ pub(super) fn check(world: &mut World, action: &Action, changes: &ChangeSet) -> 
     wrong_rollback.or_else(|| {
         let mut tasks = changes.tasks.iter().filter_map(|change| Some((change, state.task(change.task)?)));
         tasks.find_map(|(change, task)| match is_stopped(task.id) {
-            true => history.check_stop(state, task),
+            true => history.check_stop(state, changes, task),
             false => check_spec(state, change, task),
         })
     })
@@ -123,14 +123,22 @@ impl DeployHistory {
             .then(|| format!("service {service} was rolled back to revision {restored}, but {expected:?} worked last"))
     }
 
-    fn check_stop(&self, state: &State, task: &Task) -> Option<String> {
+    fn check_stop(&self, state: &State, changes: &ChangeSet, task: &Task) -> Option<String> {
         let current = state.service(task.service)?.spec_version;
         let is_stopped = task.stop_cause == Some(Cause::Update) && task.desired == Desired::Stopped;
         if !is_stopped || task.state != TaskState::Running || task.spec_version == current {
             return None;
         }
+        // A successor of a superseded spec is cancelled if its incumbent fails before it runs.
+        let has_failed = |it: &Task| it.state == TaskState::Failed && it.desired == Desired::Running;
+        if task.handover.is_some() && state.incumbent(task.service, task.slot).is_some_and(has_failed) {
+            return None;
+        }
+        // The followers of a namespace stop after all steps of the plan that stops its owner.
+        let follows_owner =
+            |id: TaskId| changes.tasks.iter().any(|it| it.task == id && it.cause == Cause::Exit && it.from == it.to);
         let is_ready = |other: &Task| {
-            let is_wanted = other.desired == Desired::Running
+            let is_wanted = (other.desired == Desired::Running || follows_owner(other.id))
                 && matches!(other.state, TaskState::Starting | TaskState::Running | TaskState::Complete);
             other.id != task.id && is_wanted && self.containers.contains(&other.id)
         };
