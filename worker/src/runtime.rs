@@ -10,6 +10,7 @@ pub(crate) mod host;
 pub(crate) mod mount_points;
 pub mod process;
 pub mod relay;
+pub(crate) mod stores;
 mod volume_data;
 
 use std::collections::BTreeMap;

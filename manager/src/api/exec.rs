@@ -143,6 +143,10 @@ impl Exec {
             start.env = super::transfers::open_store(group, &request.store.unwrap_or_default().into())?;
             start.command.clear();
         }
+        if let Some(WorkerOperation::RemoveVolume(_)) = operation_of(&start)? {
+            // The worker checks where these paths lead. An older one ignores them.
+            start.env = group.view().read().store_paths();
+        }
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
         let (outputs, opened) = oneshot::channel();

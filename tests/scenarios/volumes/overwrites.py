@@ -81,6 +81,23 @@ def test_a_volume_that_contains_a_store_is_neither_restored_nor_removed(cluster:
     assert len(cluster.read("volume", "backups", "data")) == 1
 
 
+@pytest.mark.full
+def test_a_store_behind_a_link_stays_until_a_user_gives_it_up(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    files = cluster.files("data")
+    (directory / "link").symlink_to(files)
+    cluster.goatctl(*backup(directory / "link", *DUMP))
+    cluster.remove_services()
+    (directory / "empty").mkdir()
+    expect(cluster.refusal("volume", "import", "data", directory / "empty", "--force"), "contains the store")
+    expect(cluster.refusal("volume", "rm", "data"), "contains the store", "--forget")
+    assert len(cluster.read("volume", "backups", "data")) == 1
+    cluster.goatctl("volume", "backup", "data", "--store", directory / "new", "--schedule", "0 3 1 1 *")
+    expect(cluster.refusal("volume", "rm", "data"), "contains the store")
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    cluster.goatctl("volume", "rm", "data")
+
+
 def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluster, directory: Path) -> None:
     create_database(cluster)
     cluster.goatctl(*backup(directory, *DUMP, "--keep-last", 1))

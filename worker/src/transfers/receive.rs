@@ -102,6 +102,9 @@ impl VolumeReceiver {
             }
             last = began.elapsed();
         }
+        for (at, name) in order.volumes.iter().enumerate() {
+            Staged::open(job, at).await?.check_loses_no_backup(job, order, name).await?;
+        }
         Ok(())
     }
 

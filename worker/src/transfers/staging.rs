@@ -26,7 +26,7 @@ use super::first_fill::{COPY_INFIX, mark_as_filled};
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use super::{file_search, image_volumes};
 use crate::persistence::durable;
-use crate::runtime::{LocalVolume, mount_points};
+use crate::runtime::{LocalVolume, mount_points, stores};
 
 /// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
 const RESERVE_BYTES: u64 = 256 << 20;
@@ -121,6 +121,7 @@ pub(super) async fn warn_of_undeletable(job: &Job<'_>, name: &str) -> Result<(),
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     if job.machine.volumes().find_volume(name).await?.is_some() {
+        Staged::open(job, 0).await?.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
@@ -157,6 +158,12 @@ impl Staged {
             durable::write(&dir.with_extension("json"), &mark).map_err(|error| Error::permanent(error.to_string()))
         })
         .await
+    }
+
+    /// Refuses to replace a volume that contains backups which these files lack.
+    pub async fn check_loses_no_backup(&self, job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+        let loss = stores::find_loss(job.machine.volumes(), name, &order.store_paths, Some(self.dir.as_path())).await?;
+        loss.map_or(Ok(()), |text| Err(Error::permanent(text)))
     }
 
     /// Whether complete files have left the staging volume.
@@ -203,6 +210,7 @@ impl Staged {
     ) -> Result<PathBuf, Error> {
         let machine = job.machine;
         check_replaceable(job, order, name).await?;
+        self.check_loses_no_backup(job, order, name).await?;
         let volume = machine.volumes().create_volume(name, labels, machine.identity.cluster_id(), life, job.id).await?;
         let dir = dir_of(name, volume)?;
         log_step(job.id, "create-volume");

@@ -66,6 +66,14 @@ impl State {
         Err(Refusal::Impossible { what })
     }
 
+    /// Returns the directories that are stores, in order: those of settings, former ones, and those of transfers in progress.
+    pub fn store_paths(&self) -> Vec<String> {
+        let mut places: BTreeSet<String> = self.all_backups().map(|row| row.settings.store.place()).collect();
+        places.extend(self.all_backups().filter_map(|row| Some(row.former_store.as_ref()?.place.clone())));
+        places.extend(self.active_transfers().filter_map(|row| row.work.store()).map(BackupStore::place));
+        places.into_iter().filter(|place| place.starts_with('/')).collect()
+    }
+
     /// Returns a volume whose backups need a secret.
     pub(in crate::state) fn volume_saved_with(&self, secret: &str) -> Option<&String> {
         let needs_secret = |store: &BackupStore| store.secrets().any(|name| name == secret);

@@ -165,6 +165,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "spared_volumes",
             "marked_volumes",
             "stopped_tasks",
+            "store_paths",
             "subpaths",
             "task_id",
             "volumes",

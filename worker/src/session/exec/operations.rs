@@ -13,7 +13,9 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::network::diagnostics::{self, trace};
-use crate::runtime::{AttachedCommand, CommandControl, Error, LogChunk, LogStream, Runtime, TerminalSize, UserCommand};
+use crate::runtime::{
+    AttachedCommand, CommandControl, Error, LogChunk, LogStream, Runtime, TerminalSize, UserCommand, stores,
+};
 use crate::session::SessionDeps;
 use crate::session::logs::find_task;
 use crate::task::TaskMeta;
@@ -49,10 +51,7 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
             let (meta, runtime) = task?;
             output_of(async move { runtime.list_processes(&meta, &request.ps_arguments).await })
         }
-        WorkerOperation::RemoveVolume(request) => {
-            let runtime = docker?;
-            output_of(async move { runtime.remove_volume(&request.volume).await.map(|()| Vec::new()) })
-        }
+        WorkerOperation::RemoveVolume(request) => output_of(remove_volume(docker?, request.volume, env)),
         WorkerOperation::FindVolumes(request) => {
             let found = docker?.find_volumes(&request.volumes).await.map_err(|error| error.to_string())?;
             once(found.join("\n").into_bytes())
@@ -94,6 +93,15 @@ fn output_of(operation: impl Future<Output = Result<Vec<u8>, Error>> + Send + 's
 
 fn once(data: Vec<u8>) -> LogStream {
     futures::stream::iter([Ok(LogChunk { is_stderr: false, data: data.into() })]).boxed()
+}
+
+async fn remove_volume(runtime: Arc<dyn Runtime>, name: String, store_paths: Vec<String>) -> Result<Vec<u8>, Error> {
+    if let Some(volumes) = runtime.volume_data()
+        && let Some(loss) = stores::find_loss(volumes, &name, &store_paths, None).await?
+    {
+        return Err(Error::agent(loss));
+    }
+    runtime.remove_volume(&name).await.map(|()| Vec::new())
 }
 
 async fn measure((meta, runtime): (TaskMeta, Arc<dyn Runtime>)) -> Result<TaskUsage, Error> {

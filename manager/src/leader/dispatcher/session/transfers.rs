@@ -204,6 +204,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     order.is_life_recorded = is_life_recorded(&state, row);
     if row.work.kind().properties().places_volumes {
         order.spared_volumes = spared_volumes(&state, row);
+        order.store_paths = state.store_paths();
     }
     if matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }) {
         order.subpaths = subpaths(&state, &row.volumes[0]);
