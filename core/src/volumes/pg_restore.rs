@@ -2,15 +2,8 @@
 
 /// The short options that take a value.
 const VALUE_OPTIONS: &str = "dfFhIjLnNpPStTU";
-const LONG_OPTIONS: [(&str, &str); 7] = [
-    ("c", "clean"),
-    ("I", "index"),
-    ("n", "schema"),
-    ("P", "function"),
-    ("s", "schema-only"),
-    ("t", "table"),
-    ("T", "trigger"),
-];
+const LONG_OPTIONS: [(&str, &str); 6] =
+    [("c", "clean"), ("I", "index"), ("P", "function"), ("s", "schema-only"), ("t", "table"), ("T", "trigger")];
 
 /// One call of pg_restore: the long name of each option, and the text after it.
 #[derive(Debug)]
@@ -45,10 +38,9 @@ impl Call {
         self.has(option) && !self.0.iter().any(|(name, value)| name == option && value == wanted)
     }
 
-    /// `-n public`, `-N` and `-L` do not count: whole loads use them to skip extensions.
+    /// `-n`, `-N` and `-L` do not count: whole loads use them to skip extensions.
     fn is_partial(&self) -> bool {
         ["table", "schema-only", "index", "function", "trigger"].into_iter().any(|option| self.has(option))
-            || self.leaves_out("schema", "public")
             || self.leaves_out("section", "data")
     }
 }
@@ -80,7 +72,7 @@ mod tests {
             ("/usr/bin/pg_restore -d app \\\n --table=pages", true),
             ("pg_restore -ctpages", true),
             ("pg_restore --schema-only", true),
-            ("pg_restore -n audit", true),
+            ("pg_restore -n app", false),
             ("pg_restore --section pre-data", true),
             ("pg_restore -Upostgres -dtest --clean --if-exists --single-transaction", false),
             ("pg_restore -n audit --schema='public' --data-only", false),
