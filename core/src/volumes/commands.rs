@@ -110,8 +110,9 @@ pub(super) fn check_subpaths(state: &State, row: &Transfer, spec: &ServiceSpec) 
     let has_dumped_data =
         mounts_of(spec, name).any(|it| dumped.iter().any(|(_, subpath)| overlaps(&it.subpath, subpath)));
     for mount in mounts_of(spec, name).filter(|it| !dumped.contains(&(it.target.clone(), it.subpath.clone()))) {
-        // A mount at a new target is harmless while the task still has the data.
-        if let Some((_, earlier)) = dumped.iter().find(|(target, _)| *target == mount.target || !has_dumped_data) {
+        // A read-only mount, or one at a new target, is harmless while the task still has the data.
+        let replaces = |target: &String| !has_dumped_data || (*target == mount.target && !mount.read_only);
+        if let Some((_, earlier)) = dumped.iter().find(|(target, _)| replaces(target)) {
             return Err(format!(
                 "{} mounts the subpath {:?} of {name}, but the last dump is of {earlier:?}, so the command may reach other data; {remedy}",
                 spec.name, mount.subpath
