@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job::{Error, Job, blocking};
 use super::restic::Restic;
+use super::restic::process::is_silent;
 use crate::persistence::durable;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -87,6 +88,10 @@ pub(super) async fn check_pruned(job: &Job<'_>, restic: &Restic<'_>) -> Result<(
     }
     // The new backup is not reported as lost: it may be whole, and the one before it may be deleted.
     restic.check_structure().await.map_err(|error| {
+        if !error.is_permanent || is_silent(&error) {
+            let text = format!("it was sent and old ones were deleted, but the store was not checked: {}", error.text);
+            return Error { text, ..error };
+        }
         Error::permanent(format!(
             "it was sent and old ones were deleted, but the store then failed its check, so the backups that stay may be damaged; \
              if `restic -r STORE check` confirms that, run `restic -r STORE rebuild-index`, and repeat the backup; {}",
