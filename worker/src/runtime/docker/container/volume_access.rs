@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bollard::models::{ContainerCreateBody, HostConfig, Mount};
 use bollard::query_parameters as query;
@@ -32,6 +33,8 @@ use crate::task::archive::{self, Entry};
 const MOUNT_POINT: &str = "/goat-volume";
 /// Enough for the header of an entry with a long name and a long target.
 pub(super) const HEADER_BYTES: usize = 16 << 10;
+/// A sync also waits for the writes of other programs, while the service may have no task.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lets one task at a time change each volume.
 #[derive(Debug, Default)]
@@ -197,7 +200,11 @@ impl VolumeAccess<'_> {
             return Ok(());
         };
         let synced = tokio::task::spawn_blocking(move || std::fs::File::open(dir).map_or(Ok(()), rustix::fs::syncfs));
-        synced.await.map_err(|error| self.failed(error))?.map_err(|error| self.failed(error))
+        let Ok(synced) = tokio::time::timeout(SYNC_TIMEOUT, synced).await else {
+            warn!(volume = self.volume(), "the disk is too busy to sync the files that were written");
+            return Ok(());
+        };
+        synced.map_err(|error| self.failed(error))?.map_err(|error| self.failed(error))
     }
 
     /// Deletes files, links and empty directories. What cannot be deleted is logged, and stays.
