@@ -88,3 +88,11 @@ fn scripts_of_fixed_failures_succeed() {
         assert_eq!(World::new(script).run().failure, None, "{}", file.display());
     }
 }
+
+/// Their scripts do not shrink to a few actions with the same failure.
+#[test]
+fn the_seeds_of_a_misplaced_successor_and_of_a_removed_owner_pass() {
+    for seed in [210_666, 215_651] {
+        assert_eq!(run(seed).failure, None, "seed {seed}");
+    }
+}
