@@ -31,7 +31,7 @@ use super::volume_access::{Location, VolumeAccess};
 use crate::runtime::docker::{DockerRuntime, volumes};
 use crate::runtime::{Error, VolumeData};
 use crate::task::{StartRequest, TaskMeta, files};
-use directory::{Directory, Preview};
+use directory::Directory;
 use list::Seed;
 
 /// The file in a task's directory with its [`Loans`].
@@ -117,8 +117,8 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         };
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let preview = async { Directory::read(&opened.access).await?.preview(&seed).await }.await;
-        let Preview { conflicts, needed_bytes } = opened.close(preview).await?;
+        let conflicts = async { Directory::read(&opened.access).await?.preview(&seed).await }.await;
+        let conflicts = opened.close(conflicts).await?;
         if let Some(first) = conflicts.first() {
             let task = format!("{}.{}", predecessor.meta.service, predecessor.meta.slot);
             let path = format!("{}/{}", target.file.target, first.display());
@@ -131,16 +131,6 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                  `goatctl service resume {}` continues the update",
                 first.display(),
                 predecessor.meta.service
-            )));
-        }
-        let volume = &target.location.volume;
-        if needed_bytes > 0
-            && let Some(dir) = runtime.find_volume(volume).await?.and_then(|found| found.mount_point)
-            && tokio::task::spawn_blocking(move || space::is_lacking(&dir, needed_bytes)).await.unwrap_or(false)
-        {
-            return Err(target.failed(format_args!(
-                "the disk of the volume {volume} has no space for {} KiB more; make room, and repeat the update",
-                needed_bytes >> 10
             )));
         }
     }

@@ -25,7 +25,7 @@ use super::labels;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
 use crate::runtime::docker::{DockerRuntime, options, volumes};
-use crate::runtime::{Error, VolumeData};
+use crate::runtime::{Error, LocalVolume, VolumeData};
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
 
@@ -135,6 +135,10 @@ impl VolumeAccess<'_> {
         &self.location.volume
     }
 
+    pub(super) async fn local_volume(&self) -> Result<Option<LocalVolume>, Error> {
+        self.runtime.find_volume(self.volume()).await
+    }
+
     pub(super) fn container(&self) -> &str {
         &self.container
     }
@@ -196,7 +200,7 @@ impl VolumeAccess<'_> {
 
     /// Makes a write durable, if the agent can reach the volume's directory. The next one may replace the file that it has saved.
     async fn sync(&self) -> Result<(), Error> {
-        let Some(dir) = self.runtime.find_volume(self.volume()).await?.and_then(|volume| volume.dir) else {
+        let Some(dir) = self.local_volume().await?.and_then(|volume| volume.dir) else {
             return Ok(());
         };
         let synced = tokio::task::spawn_blocking(move || std::fs::File::open(dir).map_or(Ok(()), rustix::fs::syncfs));
@@ -212,7 +216,7 @@ impl VolumeAccess<'_> {
         if paths.is_empty() {
             return Ok(());
         }
-        let dir = self.runtime.find_volume(self.volume()).await?.and_then(|volume| volume.dir);
+        let dir = self.local_volume().await?.and_then(|volume| volume.dir);
         let Location { volume, subpath, .. } = self.location.clone();
         let deleted = tokio::task::spawn_blocking(move || {
             // Children come before their directories.

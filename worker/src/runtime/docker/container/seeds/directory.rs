@@ -39,14 +39,6 @@ pub(super) struct Occasion {
     pub has_writers: bool,
 }
 
-/// The facts for which an update may be refused.
-#[derive(Debug, Default)]
-pub(super) struct Preview {
-    /// The paths that the seed and the program have both changed.
-    pub conflicts: Vec<PathBuf>,
-    pub needed_bytes: u64,
-}
-
 pub(super) struct Directory<'a> {
     access: &'a VolumeAccess<'a>,
     list: Option<List>,
@@ -93,18 +85,31 @@ impl<'a> Directory<'a> {
         self.list.as_ref().is_some_and(|list| list.has_files_of(service))
     }
 
-    /// Plans a merge without executing it.
-    pub(super) async fn preview(&self, seed: &Seed) -> Result<Preview, Error> {
-        let Some(list) = &self.list else { return Ok(Preview::default()) };
+    /// Fails if a merge would not fit. Returns the paths that the seed and the program have both changed.
+    pub(super) async fn preview(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
+        let Some(list) = &self.list else { return Ok(Vec::new()) };
         // A rollback must not be refused.
         if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
-            return Ok(Preview::default());
+            return Ok(Vec::new());
         }
         let seed = seed.meant_for(Some(list));
         let merge = Merge::of_seed(Some(list), &seed, true, PathBuf::new());
         let plan = merge.plan(&self.find(merge.paths_to_read()).await?);
-        let needed_bytes = space::needed_bytes(&plan, self.list_entry(list)?.data.len());
-        Ok(Preview { conflicts: plan.conflicts, needed_bytes })
+        self.check_space(list, &plan).await?;
+        Ok(plan.conflicts)
+    }
+
+    async fn check_space(&self, list: &List, plan: &Plan) -> Result<(), Error> {
+        let bytes = space::needed_bytes(plan, self.list_entry(list)?.data.len());
+        if let Some(dir) = self.access.local_volume().await?.and_then(|found| found.mount_point)
+            && tokio::task::spawn_blocking(move || space::is_lacking(&dir, bytes)).await.unwrap_or(false)
+        {
+            return Err(self.access.failed(format_args!(
+                "its disk has no space for {} KiB of the project's files; make room, and repeat the update",
+                bytes >> 10
+            )));
+        }
+        Ok(())
     }
 
     /// Brings the files of a seed into the directory, unless its slot has had them before.
@@ -134,6 +139,11 @@ impl<'a> Directory<'a> {
             next.open = self.open_merge().filter(|_| occasion.is_loan).cloned();
             next.open.iter_mut().for_each(|open| open.borrowers.push(occasion.task));
             return self.write_list(&next).await;
+        }
+
+        // Half a file would reach the tasks that run. A rollback must not be refused.
+        if let Some(list) = self.list.as_ref().filter(|list| list.taken_back(seed).is_none()) {
+            self.check_space(list, &plan).await?;
         }
 
         // Record all that is needed to undo the merge, before any file changes.

@@ -1,4 +1,4 @@
-//! Finds out whether a merge fits on the disk, before a task is stopped for it.
+//! Finds out whether a merge fits on the disk, before a task is stopped or a file is changed for it.
 
 use std::path::Path;
 
@@ -11,9 +11,6 @@ const BLOCK_BYTES: usize = 4 << 10;
 
 /// Returns the space for a merge and its undoing. The list of an open merge contains the earlier list.
 pub(super) fn needed_bytes(plan: &Plan, list_bytes: usize) -> u64 {
-    if plan.written.is_empty() && plan.outcome.deleted.is_empty() {
-        return 0;
-    }
     let entries = plan.written.iter().chain(&plan.replaced).chain(&plan.set_aside);
     let lengths = entries.map(|entry| entry.data.len()).chain([2 * list_bytes]);
     lengths.map(|length| length.max(1).next_multiple_of(BLOCK_BYTES) as u64).sum()
@@ -36,11 +33,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_merge_needs_space_for_both_versions_and_none_without_changes() {
+    fn a_merge_needs_space_for_both_versions_and_always_for_its_list() {
         let file = |bytes: usize| vec![Access::DEFAULT.entry("file", EntryType::Regular, vec![0; bytes])];
         let plan = Plan { written: file(5_000), replaced: file(1), ..Plan::default() };
         assert_eq!(needed_bytes(&plan, 100), 16 << 10);
-        assert_eq!(needed_bytes(&Plan::default(), 100), 0);
+        assert_eq!(needed_bytes(&Plan::default(), 100), 4 << 10);
     }
 
     #[test]
