@@ -78,8 +78,9 @@ impl ConvergenceTracker {
             PollResult::Reached if is_run_in_progress(service) => PollResult::Pending(STABLE_AFTER),
             result => result,
         };
-        // The managers would wait for room until the progress deadline.
-        if matches!(&of_tasks, PollResult::Failed(failure) if failure.exit == Exit::CannotBePlaced)
+        // The managers would wait for room, or for another load, until the progress deadline.
+        let is_held = held_step(&progress).is_some();
+        if matches!(&of_tasks, PollResult::Failed(failure) if is_held || failure.exit == Exit::CannotBePlaced)
             && is_updating(service)
         {
             return (progress, of_tasks);
@@ -124,6 +125,8 @@ impl ConvergenceTracker {
             SlotStatus::Unplaceable if slot.task.is_successor => PollResult::Failed(successor_failure(progress)),
             SlotStatus::Unplaceable => PollResult::Failed(placement_failure(progress)),
             SlotStatus::Misplaced => PollResult::Failed(misplaced_failure(progress)),
+            // The transfer has not stopped that step.
+            _ if self.change.kind == ChangeKind::Transfer && held_step(progress).is_some() => PollResult::Reached,
             _ => PollResult::Failed(self.ended_failure(progress)),
         }
     }
@@ -177,11 +180,7 @@ impl ConvergenceTracker {
         };
         let message = format!("{what}: {}{}", progress.summary(), progress.problems(SlotStatus::Failed));
         // A step that a failed load holds up has no output, and its problem names the remedy.
-        if progress
-            .slots
-            .iter()
-            .any(|slot| slot.status == SlotStatus::Failed && slot.task.state() == Some(TaskState::Pending))
-        {
+        if held_step(progress).is_some() {
             return Failure::new(Exit::TasksFail, message);
         }
         let remedy = match self.change.kind {
@@ -194,6 +193,14 @@ impl ConvergenceTracker {
             progress.slots.iter().find(|slot| slot.status == SlotStatus::Failed).map_or(1, |slot| slot.number)
         ))
     }
+}
+
+/// Returns the slot of a step that a failed load keeps pending.
+pub(super) fn held_step(progress: &ServiceProgress) -> Option<&Slot> {
+    progress
+        .slots
+        .iter()
+        .find(|slot| slot.status == SlotStatus::Failed && slot.task.state() == Some(TaskState::Pending))
 }
 
 fn placement_failure(progress: &ServiceProgress) -> Failure {
@@ -314,6 +321,25 @@ mod tests {
             let result = ConvergenceTracker::new(change).update(Instant::now(), &v1::Service::default(), &status).1;
             assert_eq!(matches!(result, PollResult::Pending(_)), is_successor);
         }
+    }
+
+    #[test]
+    fn a_step_behind_a_failed_load_fails_an_update_but_not_a_transfer() {
+        let result = |kind, state: &str| {
+            let revision = Some(v1::Revision { version: 1, state: "updating".into(), ..Default::default() });
+            let service = v1::Service { revision, replicas_desired: 1, ..Default::default() };
+            let mut status = blocked(SlotStatus::Failed);
+            status.slots[0].task = Some(v1::Task { state: state.into(), ..Default::default() });
+            let mut tracker = ConvergenceTracker::new(Change { index: 1, version: 1, kind, monitor: Duration::ZERO });
+            let start = Instant::now();
+            tracker.update(start, &service, &status);
+            tracker.update(start + MAX_UPDATE_GAP, &service, &status);
+            tracker.update(start + STABLE_AFTER, &service, &status).1
+        };
+        assert!(matches!(result(ChangeKind::Update, "pending"), PollResult::Failed(it) if it.exit == Exit::TasksFail));
+        assert!(matches!(result(ChangeKind::Update, "failed"), PollResult::Pending(_)));
+        assert!(matches!(result(ChangeKind::Transfer, "pending"), PollResult::Reached));
+        assert!(matches!(result(ChangeKind::Transfer, "failed"), PollResult::Failed(it) if it.exit == Exit::TasksFail));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use goat_core::model::{RunState, TaskState};
 use goat_proto::v1::{GetServiceStatusRequest, Service, ServiceStatus, SlotStatus, Task};
 use tokio::time::Instant;
 
-use super::convergence::ConvergenceTracker;
+use super::convergence::{ConvergenceTracker, held_step};
 use super::display::ProgressDisplay;
 use super::earlier_change::monitor_young_tasks;
 use super::job::is_run_in_progress;
@@ -34,7 +34,7 @@ pub struct ConvergenceWait {
     progress: ServiceProgress,
     /// The service at the last poll.
     pub service: Option<Service>,
-    /// The managers' warnings at that poll.
+    /// The warnings at that poll.
     pub warnings: Vec<String>,
 }
 
@@ -77,6 +77,9 @@ impl WaitCondition for ConvergenceWait {
         self.progress = progress;
         self.service = Some(service);
         self.warnings = status.warnings;
+        if let (PollResult::Reached, Some(slot)) = (&result, held_step(&self.progress)) {
+            self.warnings.push(format!("{} stays pending: {}", self.name, slot.problem));
+        }
         Ok(result)
     }
 
