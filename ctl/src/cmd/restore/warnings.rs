@@ -26,11 +26,31 @@ pub(super) async fn print(client: &Client, changes: &[ServiceChange], cluster: &
             warn_about_lost_paths(&cluster.nodes, now);
         }
         if let Some(saved) = saved
+            && present().all(|now| now.id != change.id)
+        {
+            sent_file_warnings(saved).iter().for_each(|warning| print_stderr(warning));
+        }
+        if let Some(saved) = saved
             && !keeps_tasks
         {
             print_open_steps(client, saved, &unchanged).await;
         }
     }
+}
+
+/// Names the writable volumes that get files of a project. Their nodes may take a recreated service for a rollback.
+fn sent_file_warnings(saved: &ServiceSpec) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for mount in saved.mounts.iter().filter(|mount| !mount.read_only) {
+        if saved.files.iter().any(|file| file.is_archive && file.target == mount.target) {
+            warnings.push(format!(
+                "warning: files that a later `apply` has sent to {:?} of {} are rolled back. What the program has \
+                 written into them goes to .goat-kept there; copy it back after you have repeated that `apply`",
+                mount.target, saved.name
+            ));
+        }
+    }
+    warnings
 }
 
 async fn print_open_steps(client: &Client, saved: &ServiceSpec, unchanged: &[&CurrentService]) {
@@ -44,5 +64,36 @@ async fn print_open_steps(client: &Client, saved: &ServiceSpec, unchanged: &[&Cu
                 saved.name
             ));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::{FileKind, Mount, ServiceFile};
+
+    use super::*;
+
+    #[test]
+    fn only_a_writable_volume_with_sent_files_is_named() {
+        let file = |target: &str| ServiceFile {
+            kind: FileKind::Secret,
+            name: "src".into(),
+            target: target.into(),
+            user_id: 0,
+            group_id: 0,
+            mode: 0o755,
+            is_variable: false,
+            is_template: false,
+            is_archive: true,
+        };
+        let mount = |target: &str, read_only| Mount { target: target.into(), read_only, ..Mount::default() };
+        let warnings = sent_file_warnings(&ServiceSpec {
+            name: "web".into(),
+            files: vec![file("/app"), file("/pages")],
+            mounts: vec![mount("/app", false), mount("/pages", true), mount("/data", false)],
+            ..ServiceSpec::default()
+        });
+        assert_eq!(warnings.len(), 1);
+        assert!(warnings[0].contains("\"/app\" of web"), "{warnings:?}");
     }
 }
