@@ -1,4 +1,4 @@
-"""A node whose disk is nearly full gets no new tasks, but starts the one that a backup has stopped."""
+"""A node whose disk is nearly full gets no new tasks, but starts the one that a backup has stopped. A full volume gets no sent files."""
 
 import shutil
 import tempfile
@@ -8,8 +8,9 @@ from unittest import mock
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import run
+from support.programs import expect, run
 from support.restic import PASSWORD, restic
+from support.sent_project import Project, service
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
@@ -46,3 +47,24 @@ def test_a_task_starts_again_after_a_backup_on_a_full_node(cluster: Cluster) -> 
     (task,) = cluster.running("db")
     assert task["id"] != stopped["id"]
     assert cluster.goatctl("exec", "db.1", "cat", "/data/db") == restic(store, "dump", "latest", "/_data/db") == "rows"
+
+
+@pytest.mark.parametrize("has_migration", [False, True])
+def test_files_that_do_not_fit_leave_the_running_task_and_its_files(cluster: Cluster, has_migration: bool) -> None:
+    for number in range(1, len(WORKERS) + 1):
+        volume = cluster.root / f"d{number}/root/volumes/app__copy.src"
+        volume.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "size=512k", "small", volume)
+    project = Project(cluster)
+    if has_migration:
+        web = service("./src:/app", depends_on={"migrate": {"condition": "service_completed_successfully"}})
+        project.define(web=web, migrate=service("./src:/app", script="true", restart="no"))
+    else:
+        project.define(web=service("./src:/app"))
+    project.write("src/code", "a" * 200_000)
+    project.apply()
+    (task,) = cluster.running("app-web")
+    project.write("src/code", "b" * 400_000)
+    expect(project.refusal(), "its disk has no space")
+    assert [it["id"] for it in cluster.running("app-web")] == [task["id"]]
+    assert project.inside("web", "cat /app/code") == "a" * 200_000
