@@ -23,7 +23,9 @@ use super::{OfflineState, replay};
 
 /// Elections that the lost managers may have held unseen. Workers and the lost managers themselves accept the larger
 /// term.
-pub(super) const TERMS_SKIPPED: u64 = 1_000_000;
+const TERMS_SKIPPED: u64 = 1_000_000;
+/// A clock that is not this far ahead of a term is taken to be wrong.
+const MIN_TERMS_SKIPPED: u64 = 1_000;
 /// Commands that the lost managers may have accepted unseen: the fencing tokens of these commands must not be issued
 /// again.
 pub(super) const INDEXES_SKIPPED: u64 = 1_000_000_000;
@@ -92,6 +94,12 @@ pub fn plan(dir: &Path) -> anyhow::Result<Recovery> {
     })
 }
 
+/// Returns the term of a recovery. It does not overtake the clock, from which a later restore of an older snapshot takes its term.
+pub(super) fn term_after(term: u64, now_ms: u64) -> u64 {
+    let skipped = term.saturating_add(TERMS_SKIPPED);
+    if now_ms.saturating_sub(term) < MIN_TERMS_SKIPPED { skipped } else { skipped.min(now_ms) }
+}
+
 fn is_only_member(members: &Members, id: u64) -> bool {
     members.voters == [id] && members.all.len() == 1
 }
@@ -108,7 +116,7 @@ impl Recovery {
             Member { name: self.own.name.clone(), address: advertise.unwrap_or_else(|| self.own.address.clone()) };
         let recovery = SingleNodeRecovery {
             expected_last: Some(self.last),
-            term: self.term + TERMS_SKIPPED,
+            term: term_after(self.term, command.now_ms),
             member,
             commands: vec![codec::encode(&command).into()],
         };
@@ -123,7 +131,7 @@ impl Recovery {
         let command = Command { now_ms: clock::now_ms(), request: None, action };
         let store = OfflineStore::open(&self.dir)?;
         let mut state: State = replay(&store)?.state;
-        let at = LogPosition { index: self.last.index + 2, term: self.term + TERMS_SKIPPED };
+        let at = LogPosition { index: self.last.index + 2, term: term_after(self.term, command.now_ms) };
         match state.apply(at, &command, &mut Vec::new()).0 {
             Outcome::Done(_) => Ok(command),
             Outcome::Refused(refusal) => Err(refusal.into()),
@@ -152,5 +160,18 @@ impl fmt::Display for Recovery {
              \x20        highest one",
             last.index
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_recovery_overtakes_only_a_wrong_clock() {
+        let restored_ms = 1_800_000_000_000;
+        assert_eq!(term_after(7, restored_ms), 1_000_007);
+        assert_eq!(term_after(restored_ms + 7, restored_ms + 60_000), restored_ms + 60_000);
+        assert_eq!(term_after(restored_ms, restored_ms - 60_000), restored_ms + 1_000_000);
     }
 }

@@ -28,7 +28,7 @@ use goat_system::clock;
 use goat_tls::{Role, Transport};
 
 use super::check::Report;
-use super::recover::{INDEXES_SKIPPED, TERMS_SKIPPED};
+use super::recover::{INDEXES_SKIPPED, term_after};
 use crate::cluster::bootstrap::{already_claimed, write_credentials};
 use crate::cluster::join::NewManager;
 use crate::raft::ManagerIdentity;
@@ -171,7 +171,7 @@ fn write_store(
 ) -> anyhow::Result<()> {
     let now_ms = clock::now_ms();
     // The term grows with the wall clock, so that a later restore from the same file gets a higher one.
-    let term = applied.term.saturating_add(TERMS_SKIPPED).max(now_ms);
+    let term = term_after(applied.term, now_ms).max(now_ms);
     let skipped = now_ms.saturating_mul(1_000).saturating_sub(state.newest_version().0).max(INDEXES_SKIPPED);
     let (name, address) = (manager.name.clone(), manager.address.clone());
     let action = Action::BootstrapFromSnapshot {
