@@ -51,8 +51,8 @@ def test_a_task_starts_again_after_a_backup_on_a_full_node(cluster: Cluster) -> 
 
 @pytest.mark.parametrize("has_migration", [False, True])
 def test_files_that_do_not_fit_leave_the_running_task_and_its_files(cluster: Cluster, has_migration: bool) -> None:
-    for number in range(1, len(WORKERS) + 1):
-        volume = cluster.root / f"d{number}/root/volumes/app__copy.src"
+    for worker in WORKERS:
+        volume = cluster.files("app__copy.src", worker).parent
         volume.mkdir()
         run("mount", "-t", "tmpfs", "-o", "size=512k", "small", volume)
     project = Project(cluster)
