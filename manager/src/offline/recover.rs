@@ -24,8 +24,6 @@ use super::{OfflineState, replay};
 /// Elections that the lost managers may have held unseen. Workers and the lost managers themselves accept the larger
 /// term.
 const TERMS_SKIPPED: u64 = 1_000_000;
-/// A clock that is not this far ahead of a term is taken to be wrong.
-const MIN_TERMS_SKIPPED: u64 = 1_000;
 /// Commands that the lost managers may have accepted unseen: the fencing tokens of these commands must not be issued
 /// again.
 pub(super) const INDEXES_SKIPPED: u64 = 1_000_000_000;
@@ -97,7 +95,8 @@ pub fn plan(dir: &Path) -> anyhow::Result<Recovery> {
 /// Returns the term of a recovery. It does not overtake the clock, from which a later restore of an older snapshot takes its term.
 pub(super) fn term_after(term: u64, now_ms: u64) -> u64 {
     let skipped = term.saturating_add(TERMS_SKIPPED);
-    if now_ms.saturating_sub(term) < MIN_TERMS_SKIPPED { skipped } else { skipped.min(now_ms) }
+    // Elections take longer than a millisecond, so only a wrong clock is behind a term.
+    if now_ms <= term { skipped } else { skipped.min(now_ms) }
 }
 
 fn is_only_member(members: &Members, id: u64) -> bool {
