@@ -67,6 +67,10 @@ pub(super) async fn run(
                 image_volumes::check(job.machine, order, name).await?;
                 if method == BackupMethod::Stop {
                     omissions::check_links(job.machine, name).await?;
+                    image_volumes::check_is_not_bypassed(job.machine, name).await?;
+                }
+                if image_volumes::is_empty(job.machine, name).await? {
+                    job.warn(&format!("{name} is empty; check that it is mounted where the program writes its data"));
                 }
                 warn_of_omissions(job, order, name).await;
             }

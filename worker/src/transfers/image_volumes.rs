@@ -3,6 +3,7 @@
 
 use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
@@ -27,11 +28,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
         for (target, volume) in
             user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(volume))
         {
-            let (_, dir) = machine.volume(volume).await?;
-            let created_at_s = user.created_at_s;
-            let started_at_ms = started_at_ms(machine, &user).await?;
-            let is_data = move |entry: &DirEntry| Ok(is_written(&entry.metadata()?, created_at_s, started_at_ms));
-            if blocking(move || Ok(file_search::find(&dir, is_data)?)).await?.is_some() {
+            if has_written(machine, &user, volume).await? {
                 return Err(Error::permanent(format!(
                     "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
                      next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path, or \
@@ -42,6 +39,42 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
         }
     }
     Ok(())
+}
+
+/// Fails if a volume is empty, and its task writes into an anonymous one around it. The mount then has the wrong path, as that
+/// of PostgreSQL 17 has in the image of 18.
+pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str) -> Result<(), Error> {
+    if !is_empty(machine, name).await? {
+        return Ok(());
+    }
+    for user in machine.volumes().task_containers().await? {
+        for (outer, volume) in
+            user.volumes.iter().filter(|(outer, volume)| is_anonymous_name(volume) && !is_scratch_path(outer))
+        {
+            let is_around = user.volumes.iter().any(|(inner, own)| own == name && Path::new(inner).starts_with(outer));
+            if is_around && has_written(machine, &user, volume).await? {
+                return Err(Error::permanent(format!(
+                    "{name} is empty, and {} keeps files in {outer:?}, which the next task starts without; save them with \
+                     `goatctl cp`, and mount a named volume at exactly that path; if they do not matter, create any file in {name}",
+                    user.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Error> {
+    let (_, dir) = machine.volume(name).await?;
+    blocking(move || Ok(dir.read_dir()?.next().is_none())).await
+}
+
+async fn has_written(machine: &Machine, user: &VolumeUser, volume: &str) -> Result<bool, Error> {
+    let (_, dir) = machine.volume(volume).await?;
+    let created_at_s = user.created_at_s;
+    let started_at_ms = started_at_ms(machine, user).await?;
+    let is_data = move |entry: &DirEntry| Ok(is_written(&entry.metadata()?, created_at_s, started_at_ms));
+    Ok(blocking(move || Ok(file_search::find(&dir, is_data)?)).await?.is_some())
 }
 
 /// Returns when a task's container has started (Unix ms). Docker 20.10 can deadlock over the inspection of a paused one.

@@ -117,6 +117,7 @@ impl Source {
         } else if let Some(order) = self.order_of(selection) {
             substitutes::check(machine, &order, name, false).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
+            image_volumes::check_is_not_bypassed(machine, name).await.map_err(status)?;
             omissions::check_links(machine, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))
