@@ -94,6 +94,19 @@ def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluste
     assert cluster.goatctl("exec", "db.1", "ls", "/data/rows") == "row\n"
 
 
+def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("around", "/db")
+    cluster.create_container_service("db", ":", "--mount", "data:/db/17")
+    cluster.goatctl("service", "update", "db", "--image", "around", "--no-resolve-image", "--monitor", "0")
+    cluster.goatctl("exec", "db.1", "touch", "/db/18")
+    for words in (backup(directory, "--stop"), ["volume", "move", "data"]):
+        expect(cluster.refusal(*words), "data is empty", 'keeps files in "/db"')
+    expect(cluster.attempt(*backup(directory, "--pause")).stderr, "data is empty; check")
+    assert cluster.goatctl("exec", "db.1", "ls", "/db") == "17\n18\n"
+    cluster.goatctl("exec", "db.1", "touch", "/db/17/row")
+    cluster.goatctl(*backup(directory, "--stop"))
+
+
 def test_an_import_waits_for_a_global_service(cluster: Cluster, directory: Path) -> None:
     only_w1 = ["--mode", "global", "--constraint", "node.name==w1"]
     cluster.create_container_service("db", "[ ! -e /data/junk ] || exit 1", "--mount", "data:/data", *only_w1)
