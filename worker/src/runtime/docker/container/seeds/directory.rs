@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::TaskId;
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use goat_core::model::{FailureReason, TaskId};
 use tar::EntryType;
 use tracing::{info, warn};
 
@@ -95,19 +95,23 @@ impl<'a> Directory<'a> {
         let seed = seed.meant_for(Some(list));
         let merge = Merge::of_seed(Some(list), &seed, true, PathBuf::new());
         let plan = merge.plan(&self.find(merge.paths_to_read()).await?);
-        self.check_space(list, &plan).await?;
+        self.check_space(list, &plan, FailureReason::CreateFailed).await?;
         Ok(plan.conflicts)
     }
 
-    async fn check_space(&self, list: &List, plan: &Plan) -> Result<(), Error> {
+    async fn check_space(&self, list: &List, plan: &Plan, reason: FailureReason) -> Result<(), Error> {
         let bytes = space::needed_bytes(plan, self.list_entry(list)?.data.len());
         if let Some(dir) = self.access.local_volume().await?.and_then(|found| found.mount_point)
             && tokio::task::spawn_blocking(move || space::is_lacking(&dir, bytes)).await.unwrap_or(false)
         {
-            return Err(self.access.failed(format_args!(
-                "its disk has no space for {} KiB of the project's files; make room, and repeat the update",
-                bytes >> 10
-            )));
+            return Err(Error::failed(
+                reason,
+                format!(
+                    "the volume {}: its disk has no space for {} KiB of the project's files; make room, and repeat the update",
+                    self.access.volume(),
+                    bytes >> 10
+                ),
+            ));
         }
         Ok(())
     }
@@ -143,7 +147,10 @@ impl<'a> Directory<'a> {
 
         // Half a file would reach the tasks that run. A rollback must not be refused.
         if let Some(list) = self.list.as_ref().filter(|list| list.taken_back(seed).is_none()) {
-            self.check_space(list, &plan).await?;
+            // A report of a full disk closes the node, to which the old service of a failed rename must return.
+            let may_be_renamed = !occasion.has_writers && !self.is_merged_by(&seed.service);
+            let reason = if may_be_renamed { FailureReason::CreateFailed } else { FailureReason::DiskFull };
+            self.check_space(list, &plan, reason).await?;
         }
 
         // Record all that is needed to undo the merge, before any file changes.
