@@ -66,7 +66,7 @@ pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str) -> Resu
 
 pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Error> {
     let (_, dir) = machine.volume(name).await?;
-    blocking(move || Ok(dir.read_dir()?.next().is_none())).await
+    blocking(move || Ok(!file_search::has_entries(&dir))).await
 }
 
 async fn has_written(machine: &Machine, user: &VolumeUser, volume: &str) -> Result<bool, Error> {

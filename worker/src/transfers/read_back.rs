@@ -83,11 +83,12 @@ pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Erro
 pub(super) async fn check_pruned(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
     job.note("checking the backups that stay");
     // Without a lock, a file that another program has just pruned seems to be lost once.
-    if restic.check_structure().await.is_ok() {
-        return Ok(());
-    }
+    let checked = match restic.check_structure().await {
+        Err(error) if !is_silent(&error) => restic.check_structure().await,
+        checked => checked,
+    };
     // The new backup is not reported as lost: it may be whole, and the one before it may be deleted.
-    restic.check_structure().await.map_err(|error| {
+    checked.map_err(|error| {
         if !error.is_permanent || is_silent(&error) {
             let text = format!("it was sent and old ones were deleted, but the store was not checked: {}", error.text);
             return Error { text, ..error };

@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 
-use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType};
+use bollard::models::{Mount, MountType};
 use bollard::query_parameters as query;
 use goat_core::model::FailureReason;
 
-use super::{inspect, labels};
+use super::{inspect, volume_access};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
@@ -73,17 +73,7 @@ async fn is_missing(runtime: &DockerRuntime, request: &StartRequest, path: &str)
         target: Some("/goat-path".into()),
         ..Mount::default()
     };
-    let body = ContainerCreateBody {
-        image: Some(request.spec.image.clone()),
-        cmd: Some(vec!["never-started".into()]),
-        labels: Some(HashMap::from([(labels::NODE.into(), runtime.node.to_string())])),
-        host_config: Some(HostConfig {
-            mounts: Some(vec![mount]),
-            network_mode: Some("none".into()),
-            ..HostConfig::default()
-        }),
-        ..ContainerCreateBody::default()
-    };
+    let body = volume_access::unstarted_container(runtime, &request.spec.image, mount);
     let name = format!("goat-path-{}-{}-{}", runtime.node, request.meta.service_id, request.meta.slot);
     // An interrupted check has left its container.
     runtime.remove_by_name(&name).await?;

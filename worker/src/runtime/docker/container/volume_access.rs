@@ -95,21 +95,26 @@ impl Location {
         let name = format!("goat-files-{}-{}", runtime.node, self.volume);
         // An agent that was interrupted has left its container.
         runtime.remove_by_name(&name).await?;
-        let body = ContainerCreateBody {
-            image: Some(self.image.clone()),
-            cmd: Some(vec!["never-started".into()]),
-            labels: Some(HashMap::from([(labels::NODE.into(), runtime.node.to_string())])),
-            host_config: Some(HostConfig {
-                mounts: Some(vec![self.mount.clone()]),
-                network_mode: Some("none".into()),
-                ..HostConfig::default()
-            }),
-            ..ContainerCreateBody::default()
-        };
+        let body = unstarted_container(runtime, &self.image, self.mount.clone());
         let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
         let created = with_timeout(timeouts::START, runtime.client()?.create_container(Some(options), body)).await;
         let container = created.map_err(DockerError::into_create_error)?.id;
         Ok(Opened { access: VolumeAccess { runtime, location: self, container }, _lock: lock })
+    }
+}
+
+/// Describes a container that exists only for its mount.
+pub(super) fn unstarted_container(runtime: &DockerRuntime, image: &str, mount: Mount) -> ContainerCreateBody {
+    ContainerCreateBody {
+        image: Some(image.into()),
+        cmd: Some(vec!["never-started".into()]),
+        labels: Some(HashMap::from([(labels::NODE.into(), runtime.node.to_string())])),
+        host_config: Some(HostConfig {
+            mounts: Some(vec![mount]),
+            network_mode: Some("none".into()),
+            ..HostConfig::default()
+        }),
+        ..ContainerCreateBody::default()
     }
 }
 
