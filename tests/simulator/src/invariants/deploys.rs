@@ -129,7 +129,7 @@ impl DeployHistory {
         if !is_stopped || task.state != TaskState::Running || task.spec_version == current {
             return None;
         }
-        // A successor of a superseded spec is cancelled if its incumbent fails before it runs.
+        // A successor is cancelled if its incumbent fails before it is prepared, even if it has started since.
         let has_failed = |it: &Task| it.state == TaskState::Failed && it.desired == Desired::Running;
         if task.handover.is_some() && state.incumbent(task.service, task.slot).is_some_and(has_failed) {
             return None;
