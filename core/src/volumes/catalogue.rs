@@ -253,8 +253,9 @@ impl Catalogue {
                 backup.id, backup.time, rival.id, rival.time
             ));
         }
-        // Next to backups of files, a load can mean no other series.
-        let last_regular = self.0.iter().rfind(|it| it.life == backup.life && !it.has_other_command);
+        // Next to backups of files, a load can mean no other series. One that was made by hand ends no series of dumps.
+        let last_regular =
+            self.0.iter().rfind(|it| it.life == backup.life && !it.has_other_command && (it.is_dump || !it.is_extra));
         let is_only_choice = wanted.is_dump && last_regular.is_none_or(|it| !it.is_dump);
         if backup.has_other_command && id.is_empty() && !is_only_choice {
             let regular = backups
