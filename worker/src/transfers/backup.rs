@@ -69,9 +69,6 @@ pub(super) async fn run(
                     omissions::check_links(job.machine, name).await?;
                     image_volumes::check_is_not_bypassed(job.machine, name).await?;
                 }
-                if image_volumes::is_empty(job.machine, name).await? {
-                    job.warn(&format!("{name} is empty; check that it is mounted where the program writes its data"));
-                }
                 warn_of_omissions(job, order, name).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
@@ -287,6 +284,10 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
     };
     let before = writers().await?;
     machine.check_unwritten(name).await?;
+    // Not before the stop: a server such as Redis may write its first file as it ends.
+    if image_volumes::is_empty(machine, name).await? {
+        job.warn(&format!("{name} is empty; check that it is mounted where the program writes its data"));
+    }
     let mut process = restic.start_backup(name, tags, Some(&dir), false)?;
     let mut saved = follow_files(job, restic, &mut process).await;
     if let Err(error) = &saved
