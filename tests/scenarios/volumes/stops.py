@@ -116,6 +116,17 @@ def test_a_backup_has_the_first_file_that_a_task_writes_as_it_stops(cluster: Clu
     expect(restic(directory / "store", "ls", "latest"), "saved")
 
 
+def test_an_import_fills_an_empty_volume_and_names_the_files_around_it(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("around", "/db")
+    cluster.create_container_service("db", ":", "--mount", "data:/db/17")
+    cluster.goatctl("service", "update", "db", "--image", "around", "--no-resolve-image", "--monitor", "0")
+    cluster.goatctl("exec", "db.1", "touch", "/db/18")
+    (directory / "row").touch()
+    imported = cluster.attempt("volume", "import", "data", directory, "--force")
+    expect(imported.stderr, "data was empty", 'wrote in "/db"')
+    assert cluster.goatctl("exec", "db.1", "ls", "/db/17") == "row\n"
+
+
 def test_an_import_waits_for_a_global_service(cluster: Cluster, directory: Path) -> None:
     only_w1 = ["--mode", "global", "--constraint", "node.name==w1"]
     cluster.create_container_service("db", "[ ! -e /data/junk ] || exit 1", "--mount", "data:/data", *only_w1)

@@ -10,7 +10,7 @@ use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
 use goat_proto::v1::TransferOrder;
 
 use super::file_search;
-use super::job::{Error, Machine, blocking};
+use super::job::{Error, Job, Machine, blocking};
 use crate::runtime::{ObservedState, VolumeUser};
 
 /// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
@@ -41,27 +41,42 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     Ok(())
 }
 
-/// Fails if a volume is empty, and its task writes into an anonymous one around it. The mount then has the wrong path, as that
-/// of PostgreSQL 17 has in the image of 18.
+/// Fails if [`find_bypass`] finds files, which a move or a backup would lose only to copy nothing.
 pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str) -> Result<(), Error> {
-    if !is_empty(machine, name).await? {
-        return Ok(());
+    let Some((container, outer)) = find_bypass(machine, name).await? else { return Ok(()) };
+    Err(Error::permanent(format!(
+        "{name} is empty, and {container} keeps files in {outer:?}, which the next task starts without; save them with \
+         `goatctl cp`, and mount a named volume at exactly that path; if they do not matter, create any file in {name}"
+    )))
+}
+
+/// Warns if [`find_bypass`] finds files. A restore or an import goes on, since a correct mount is often empty before it.
+pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str) {
+    // Files that cannot be read must not prevent a restore.
+    if let Ok(Some((container, outer))) = find_bypass(job.machine, name).await {
+        job.warn(&format!(
+            "{name} was empty, and the next task starts without the files that {container} wrote in {outer:?}; check that \
+             {name} is mounted where the program reads its data"
+        ));
     }
-    for user in machine.volumes().task_containers().await? {
+}
+
+/// Returns the container of a task that leaves the volume empty, and the path of an anonymous volume around it in which it writes.
+/// The mount may then have the wrong path, as that of PostgreSQL 17 has in the image of 18.
+async fn find_bypass(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
+    let users = machine.volumes().users_of(name).await?;
+    // A read-only mount is not meant for the task's data.
+    for user in users.iter().filter(|user| user.task.is_some() && user.can_write) {
         for (outer, volume) in
             user.volumes.iter().filter(|(outer, volume)| is_anonymous_name(volume) && !is_scratch_path(outer))
         {
             let is_around = user.volumes.iter().any(|(inner, own)| own == name && Path::new(inner).starts_with(outer));
-            if is_around && has_written(machine, &user, volume).await? {
-                return Err(Error::permanent(format!(
-                    "{name} is empty, and {} keeps files in {outer:?}, which the next task starts without; save them with \
-                     `goatctl cp`, and mount a named volume at exactly that path; if they do not matter, create any file in {name}",
-                    user.name
-                )));
+            if is_around && is_empty(machine, name).await? && has_written(machine, user, volume).await? {
+                return Ok(Some((user.name.clone(), outer.clone())));
             }
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Error> {

@@ -126,6 +126,7 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
+        image_volumes::warn_of_bypass(job, name).await;
         job.machine.pin(name, job.id).await;
     }
     Ok(())
