@@ -4,6 +4,7 @@
 pub mod apply;
 pub mod audit;
 pub mod authority;
+mod bypassed_volumes;
 mod changed_mounts;
 pub mod clients;
 pub mod cluster;
@@ -45,5 +46,6 @@ pub mod status;
 pub mod task;
 pub mod update;
 pub mod volume;
+mod volume_sizes;
 pub mod webhook;
 pub mod what_if;

@@ -224,13 +224,15 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
 
 /// Returns the paths whose data ends with the tasks of a spec, if a node has reported its image.
 pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
+    declared_paths(nodes, spec).filter(|path| volume::loses_image_volume(spec, path) && !volume::is_scratch_path(path))
+}
+
+/// Returns the paths at which the image of a spec declares a volume, if a node has reported it.
+pub fn declared_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
     let reference = listed_reference(&spec.image_reference());
     let mut images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
     let image = images.find(|image| image.reference == reference && !image.volumes.is_empty());
-    image
-        .into_iter()
-        .flat_map(|image| &image.volumes)
-        .filter(|path| volume::loses_image_volume(spec, path) && !volume::is_scratch_path(path))
+    image.into_iter().flat_map(|image| &image.volumes)
 }
 
 /// A new mount that takes the place of files which a task has in the volume of its image.

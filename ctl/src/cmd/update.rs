@@ -11,6 +11,7 @@ use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
+use super::bypassed_volumes;
 use super::changed_mounts::{self, KnownData};
 use super::confirmation;
 use super::images::ImageResolver;
@@ -132,6 +133,9 @@ async fn update_with_retries(
         if attempts == 0
             && let (Ok(old), Ok(new)) = (spec_of(Some(&seen)), spec_of(Some(&wanted)))
         {
+            if patch.force || !can_keep_tasks(&old, &new) {
+                bypassed_volumes::warn(&context.client, &old).await;
+            }
             let risks = changed_mounts::image_data_risks(&context.client, &old, &new).await?;
             risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
             // Released scripts rely on such an update, so only a person is asked.

@@ -6,7 +6,6 @@ pub mod import;
 pub mod last_copy;
 pub mod restore;
 mod set_aside;
-mod sizes;
 mod steps;
 pub mod transfer;
 
@@ -15,6 +14,7 @@ use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};
 use serde_json::json;
 
 use super::file::report;
+use super::volume_sizes;
 use super::{confirmation, rollback_data};
 use crate::client::{Control, NodeOperationsClient, new_request_id};
 use crate::command_context::CommandContext;
@@ -152,7 +152,7 @@ fn life_text(life: &str) -> String {
 }
 
 async fn print(context: &CommandContext, volumes: &[Volume]) -> Result<(), Failure> {
-    let sizes = sizes::measure(&context.client, volumes).await;
+    let sizes = volume_sizes::measure(&context.client, volumes).await;
     let size = |volume: &Volume| match (sizes.is_missing(volume), sizes.bytes_of(volume)) {
         (true, Some(bytes)) => format!("{} (replaced)", format_bytes(bytes)),
         (true, None) => "missing".into(),

@@ -127,6 +127,16 @@ def test_an_import_fills_an_empty_volume_and_names_the_files_around_it(cluster: 
     assert cluster.goatctl("exec", "db.1", "ls", "/db/17") == "row\n"
 
 
+def test_an_update_warns_of_an_empty_volume_inside_that_of_the_image(cluster: Cluster) -> None:
+    cluster.add_image_with_volumes("around", "/db")
+    cluster.create_container_service("db", ":", "--mount", "data:/db/17")
+    cluster.goatctl("service", "update", "db", "--image", "around", "--no-resolve-image", "--monitor", "0")
+    update = ["service", "update", "db", "--force", "--monitor", "0"]
+    wait_until("the node has reported the image", lambda: 'around it in "/db"' in cluster.attempt(*update).stderr)
+    cluster.goatctl("exec", "db.1", "cp", "/bin/sh", "/db/17/row")
+    assert "has no data" not in cluster.attempt(*update).stderr
+
+
 def test_an_import_waits_for_a_global_service(cluster: Cluster, directory: Path) -> None:
     only_w1 = ["--mode", "global", "--constraint", "node.name==w1"]
     cluster.create_container_service("db", "[ ! -e /data/junk ] || exit 1", "--mount", "data:/data", *only_w1)

@@ -9,6 +9,7 @@ use goat_core::model::{Mode, Mount, ServiceSpec};
 use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
+use crate::cmd::bypassed_volumes;
 use crate::cmd::changed_mounts::{describe, image_data_loss, lost_paths, source_of};
 use crate::compose::plan::PlannedService;
 use crate::exit::Failure;
@@ -38,6 +39,9 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
                     "the image of {name} declares a volume at {path:?}, which hides what {hidden} has there"
                 ));
             }
+        }
+        for warning in bypassed_volumes::warnings(client, &nodes, before).await {
+            findings.warn(warning);
         }
         for path in lost_paths(&nodes, before) {
             if let Some(loss) = image_data_loss(client, before, after, path).await? {

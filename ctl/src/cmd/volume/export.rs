@@ -8,10 +8,11 @@ use goat_core::model::volume::{anonymous_data, may_be_named};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
-use super::{named, sizes};
+use super::named;
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
 use crate::cmd::file::report;
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::format_bytes;
@@ -45,7 +46,7 @@ pub async fn export(
         return Err(Failure::failed(format!("{} exists already", destination.display()))
             .with_hint("name a new directory or file"));
     }
-    check_is_original(&volume, &sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
+    check_is_original(&volume, &volume_sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
     warn_about_services(client, &volume).await?;
     if is_stdout {
         // Unlike a list, an archive is of no use if its reader has ended early.
@@ -99,7 +100,7 @@ fn check_has_node(copy: &Volume) -> Result<(), Failure> {
 }
 
 /// Refuses an empty volume that a person has created in place of the copy, and names one with files.
-fn check_is_original(copy: &Volume, sizes: &sizes::Sizes) -> Result<(), Failure> {
+fn check_is_original(copy: &Volume, sizes: &volume_sizes::Sizes) -> Result<(), Failure> {
     let Volume { name, node, .. } = copy;
     // For a node that is not ready, the download fails with the reason.
     if copy.node_state == "ready" && sizes.lacks_answer(copy) {
@@ -272,7 +273,10 @@ mod tests {
     fn a_marked_copy_is_not_exported_without_the_answer_of_its_node() {
         for (is_marked, expected) in [(true, Err(Exit::Unreachable)), (false, Ok(()))] {
             let copy = Volume { node_state: "ready".into(), is_marked, ..Volume::default() };
-            assert_eq!(check_is_original(&copy, &sizes::Sizes::default()).map_err(|failure| failure.exit), expected);
+            assert_eq!(
+                check_is_original(&copy, &volume_sizes::Sizes::default()).map_err(|failure| failure.exit),
+                expected
+            );
         }
     }
 

@@ -2,8 +2,8 @@
 
 use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
 
-use super::sizes;
 use crate::client::{Control, NodeOperationsClient};
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::exit::Failure;
 
@@ -14,7 +14,7 @@ pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, 
         let request = FindVolumesRequest { node: home.node_id.clone(), volumes: vec![name.clone()] };
         match context.client.operate(request, NodeOperationsClient::find_volumes).await {
             Ok(found) if found.volumes.contains(name) => {
-                let sizes = sizes::measure_for_decision(&context.client, &[spare.clone(), home.clone()]).await;
+                let sizes = volume_sizes::measure_for_decision(&context.client, &[spare.clone(), home.clone()]).await;
                 if sizes.lacks_answer(home) {
                     "has not said what its copy contains".into()
                 } else if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
