@@ -82,7 +82,8 @@ fn plan_end_of_run(builder: &mut PlanBuilder<'_>, service: &Service, job: &Job, 
         tally.error(state, service, run)
     } else if let Some(load) = failed_load(state, service, run) {
         // A run that went on waiting would hold up the later ones.
-        Some(format!("it has waited for {}, which has failed", load.title()))
+        let remedy = format!("run with the present data: `goatctl job run {}`", service.spec.name);
+        Some(format!("{} has failed; repeat it, or {remedy}", load.title()))
     } else if deadline_ms.is_some_and(|at_ms| at_ms <= builder.now_ms) {
         let limit = Duration::from_millis(job.time_limit_ms);
         Some(format!("it did not end within its time limit of {limit:?}"))
@@ -109,7 +110,8 @@ fn failed_load<'a>(state: &'a State, service: &Service, run: &Run) -> Option<&'a
     if live().any(|task| task.state != TaskState::Pending) {
         return None;
     }
-    live().find_map(|task| state.failed_load_before(task))
+    // A transfer in progress may bring the data.
+    live().filter(|task| state.transfer_holding(task).is_none()).find_map(|task| state.failed_load_before(task))
 }
 
 /// The results of a run's slots, up to the first one that shows that the run continues.

@@ -2,6 +2,7 @@
 //! worker [reports](reports) the volume. The table also has the paths in which workers have seen data.
 
 mod backups;
+mod failed_loads;
 mod former_rows;
 pub(super) mod last_use;
 pub(super) mod reports;

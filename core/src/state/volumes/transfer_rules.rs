@@ -80,37 +80,6 @@ impl State {
             && self.tasks_loading(row).any(|other| other.service != task.service)
     }
 
-    /// Returns the load that has failed while a step or a job waited, as long as the task's volume has the data that it has left.
-    pub(crate) fn failed_load_before(&self, task: &Task) -> Option<&Transfer> {
-        let spec = self.spec_of(task)?;
-        // The next load needs its server.
-        if spec.job.is_none() && (spec.restart.condition != RestartCondition::No || spec.is_evidently_server()) {
-            return None;
-        }
-        let names = volumes_of(self, task);
-        let mut loads = self.transfers.ended.values().filter(|row| row.work.kind() == TransferKind::Load);
-        loads.find(|row| {
-            let name = &row.volumes[0];
-            // Only a load that has broken off, or that of a side dump, begins a life.
-            let is_partial = |copy: &Volume| !copy.is_spare && copy.life == Some(row.new_life());
-            task.created_at_ms < row.phase_since_ms
-                && (spec.job.is_none() || row.error.is_some())
-                && names.contains(name)
-                && self.volumes.copies(name.clone()).any(is_partial)
-        })
-    }
-
-    /// Whether an ended load keeps a step pending, so that its row must stay.
-    pub(super) fn holds_step(&self, row: &Transfer) -> bool {
-        if row.work.kind() != TransferKind::Load {
-            return false;
-        }
-        let services = self.services_mounting(&row.volumes[0]);
-        let mut tasks =
-            services.flat_map(|it| self.slots(it.id).filter_map(move |(slot, _)| self.incumbent(it.id, slot)));
-        tasks.any(|task| task.node.is_none() && self.failed_load_before(task).is_some_and(|load| load.id == row.id))
-    }
-
     /// Returns the tasks in which the command of a load may be running.
     pub(crate) fn tasks_loading<'a>(&'a self, row: &'a Transfer) -> impl Iterator<Item = &'a Task> {
         self.tasks_mounting(&row.volumes).filter(move |task| {

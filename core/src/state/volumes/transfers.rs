@@ -371,8 +371,10 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     successors::release(apply, &released, has_volumes);
     let ended = &apply.state.transfers.ended;
     if ended.len() > KEPT_TRANSFERS
-        && let Some(oldest) =
-            ended.values().min_by_key(|row| (apply.state.holds_step(row), row.phase_since_ms)).map(|row| row.id)
+        && let Some(oldest) = ended
+            .values()
+            .min_by_key(|row| (apply.state.has_left_incomplete_data(row), row.phase_since_ms))
+            .map(|row| row.id)
     {
         apply.state.transfers.ended.remove(&oldest);
         apply.delete(Key::Transfer(oldest));

@@ -2,14 +2,14 @@
 
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec};
+use goat_core::model::{FailureAction, Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, blocker, command_task, plan_report};
 
-use super::backups::{follow_schedule, scheduled, store};
+use super::backups::{follow_schedule, hourly, scheduled, store};
 use super::{DB, SOURCE, TRANSFER, advance_to, phase, report, running};
-use crate::support::{Leader, Registration, plain_spec, restarting};
+use crate::support::{HOUR_MS, Leader, Registration, in_utc, plain_spec, restarting};
 use crate::volumes::mounting;
 
 fn request_load(leader: &mut Leader) {
@@ -199,8 +199,13 @@ fn a_load_waits_for_a_migration_unless_it_runs_there() {
 }
 
 #[test]
-fn a_step_does_not_start_after_a_failed_load_until_another_load_or_a_restart() {
-    let ways: [fn(&mut Leader, ServiceId); 2] = [
+fn a_step_does_not_start_after_a_failed_load_until_another_load_a_restart_or_a_confirmation() {
+    let ways: [fn(&mut Leader, ServiceId); 4] = [
+        |leader, _| confirm(leader),
+        |leader, id| {
+            let spec = leader.spec(id).into();
+            leader.done(Action::UpdateService { id, seen_version: None, spec, force: true, note: Default::default() });
+        },
         |leader, step| {
             leader.done(Action::RestartTask { id: leader.newest(step, 1).id });
         },
@@ -283,4 +288,79 @@ fn a_run_fails_with_the_load_that_it_has_waited_for_and_the_next_one_starts() {
     leader.done(Action::StartRun { id: job, note: Default::default() });
     leader.run_workers();
     assert_eq!(leader.nodes_of(job), [SOURCE].into());
+}
+
+fn fail_load(leader: &mut Leader) {
+    leader.advance_clock(1_000);
+    report(leader, Err("syntax error".into()));
+    leader.run_workers_after(1_000);
+}
+
+fn confirm(leader: &mut Leader) {
+    leader.done(hourly(BackupMethod::Dump { command: vec!["dump".into()], service: String::new() }));
+    let work = TransferWork::Backup(Box::new(leader.state.backups_of("data").expect("set").settings.clone()));
+    let id = goat_core::model::TransferId::from_bits(2);
+    let start = TransferChange::Start { id, volumes: vec!["data".into()], node: SOURCE, work, is_confirmed: true };
+    leader.done(Action::ChangeTransfers(start));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+    }
+}
+
+fn has_started(leader: &Leader, service: ServiceId) -> bool {
+    leader.state.tasks_of_service(service).any(|task| task.node.is_some())
+}
+
+#[test]
+fn neither_an_update_nor_its_rollback_starts_a_step_after_a_failed_load() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    let step = start_step(&mut leader);
+    fail_load(&mut leader);
+    leader.update(step, |spec| {
+        spec.image = "step:2".into();
+        spec.update.failure_action = FailureAction::Rollback;
+    });
+    leader.run_workers();
+    leader.run_workers_after(2 * HOUR_MS);
+    assert!(leader.state.revisions(step).iter().any(|revision| revision.restores.is_some()));
+    assert!(!has_started(&leader, step));
+    confirm(&mut leader);
+    leader.run_workers();
+    assert!(has_started(&leader, step));
+}
+
+#[test]
+fn scheduled_runs_fail_after_a_failed_load_until_the_data_is_confirmed() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    fail_load(&mut leader);
+    let job = Some(Job { schedule: Some(in_utc("0 * * * *")), ..Job::default() });
+    let spec = ServiceSpec { name: "cleanup".into(), job, ..mounting("data", 1) };
+    let job = leader.start(2, restarting(RestartCondition::OnFailure, spec));
+    leader.run_workers_after(HOUR_MS);
+    assert_eq!(leader.state.runs(job)[0].state, RunState::Failed);
+    assert!(!has_started(&leader, job));
+    confirm(&mut leader);
+    leader.run_workers_after(HOUR_MS);
+    assert!(has_started(&leader, job));
+}
+
+#[test]
+fn a_step_starts_after_a_failed_load_if_the_server_cannot_start_without_it() {
+    let mut leader = running(mounting("data", 1));
+    begin_load(&mut leader);
+    fail_load(&mut leader);
+    let mut spec = restarting(RestartCondition::No, ServiceSpec { name: "shop-init".into(), ..mounting("data", 1) });
+    spec.labels.insert(goat_core::model::docker_names::STACK_LABEL.into(), "shop".into());
+    let step = leader.start(2, spec);
+    leader.update(DB, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+    leader.run_workers();
+    assert!(!has_started(&leader, step));
+    leader.update(DB, |spec| {
+        spec.mode = Mode::Replicated { replicas: 1 };
+        spec.placement.after = vec!["shop-init".into()];
+    });
+    leader.run_workers();
+    assert!(has_started(&leader, step));
 }
