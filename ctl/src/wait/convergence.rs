@@ -179,7 +179,6 @@ impl ConvergenceTracker {
             }
         };
         let message = format!("{what}: {}{}", progress.summary(), progress.problems(SlotStatus::Failed));
-        // A step that a failed load holds up has no output, and its problem names the remedy.
         if held_step(progress).is_some() {
             return Failure::new(Exit::TasksFail, message);
         }
@@ -197,10 +196,7 @@ impl ConvergenceTracker {
 
 /// Returns the slot of a step that a failed load keeps pending.
 pub(super) fn held_step(progress: &ServiceProgress) -> Option<&Slot> {
-    progress
-        .slots
-        .iter()
-        .find(|slot| slot.status == SlotStatus::Failed && slot.task.state() == Some(TaskState::Pending))
+    progress.slots.iter().find(|slot| slot.is_held_by_load())
 }
 
 fn placement_failure(progress: &ServiceProgress) -> Failure {

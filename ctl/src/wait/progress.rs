@@ -22,6 +22,11 @@ pub struct Slot {
 }
 
 impl Slot {
+    /// Whether a failed load keeps the task pending. It has no output, and its problem names the remedy.
+    pub(super) fn is_held_by_load(&self) -> bool {
+        self.status == SlotStatus::Failed && self.task.state() == Some(TaskState::Pending)
+    }
+
     fn of(report: &v1::SlotReport) -> Option<Self> {
         let (status, task) = (report.status(), report.task.clone()?);
         let problem = match (status, problem(&task), &report.last_failed) {

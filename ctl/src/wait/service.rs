@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use goat_core::model::{RunState, TaskState};
+use goat_core::model::RunState;
 use goat_proto::v1::{GetServiceStatusRequest, Service, ServiceStatus, SlotStatus, Task};
 use tokio::time::Instant;
 
@@ -133,8 +133,7 @@ impl WaitCondition for CompletionWait {
         let run = run.filter(|run| !matches!(run.state(), Some(RunState::Running | RunState::Complete)));
         let has_failed_run = run.as_ref().is_some_and(|run| run.state() == Some(RunState::Failed));
         let of_run = status.last_failed.filter(|_| has_failed_run);
-        self.failed =
-            failed.map(|slot| slot.task.clone()).filter(|task| task.state() != Some(TaskState::Pending)).or(of_run);
+        self.failed = failed.filter(|slot| !slot.is_held_by_load()).map(|slot| slot.task.clone()).or(of_run);
         let message = match (failed, run) {
             (Some(slot), _) => format!("{name}.{} has not completed: {}", slot.number, slot.problem),
             (_, Some(run)) => format!("{name} has not completed: run {} {} {}", run.number, run.state, run.error),
