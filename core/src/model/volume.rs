@@ -12,7 +12,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::id::{LifeId, NodeId, ServiceId, TaskId, Version};
+use super::id::{LifeId, NodeId, ServiceId, TaskId, TransferId, Version};
 use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
@@ -104,17 +104,20 @@ pub struct FoundVolume {
     /// See [`Volume::is_marked`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_marked: bool,
+    /// The restore or load that has succeeded on the node, and has given the copy that life.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_by: Option<TransferId>,
 }
 
 impl FoundVolume {
     /// Returns the parts that formats before [`LIVES_FORMAT`](crate::codec::LIVES_FORMAT) can hold.
     #[must_use]
     pub fn without_records(&self) -> Self {
-        Self { life: None, last_use: Version(0), is_marked: false, ..self.clone() }
+        Self { life: None, last_use: Version(0), is_marked: false, restored_by: None, ..self.clone() }
     }
 
     pub const fn has_records(&self) -> bool {
-        self.life.is_some() || self.last_use.0 > 0 || self.is_marked
+        self.life.is_some() || self.last_use.0 > 0 || self.is_marked || self.restored_by.is_some()
     }
 }
 

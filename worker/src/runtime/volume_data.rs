@@ -69,7 +69,7 @@ pub trait VolumeData: Send + Sync {
     ) -> Result<LocalVolume, Error>;
 
     /// Records the life of a volume whose data has been replaced. Reports of the volume then have it.
-    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error>;
+    async fn set_life(&self, name: &str, life: LifeId, restored_by: Option<TransferId>) -> Result<(), Error>;
 
     /// Returns the directory of a transfer's staging volume, which is on the file system of all volumes. Creates it if necessary.
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error>;

@@ -9,6 +9,7 @@ use goat_core::model::text::truncated;
 use goat_core::model::transfer::{MAX_TRANSFER_TEXT_BYTES, TransferPhase, with_warning};
 use goat_core::model::{LifeId, PullPolicy, ServiceSpec, TransferId};
 use goat_proto::convert::WireEnum;
+use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{TransferOrder, TransferProgress, TransferReport};
 use goat_tls::Connector;
 use parking_lot::Mutex;
@@ -94,7 +95,7 @@ impl Machine {
     /// The transfer goes on without either.
     pub async fn record_new_data(&self, order: &TransferOrder, name: &str, life: Option<LifeId>) {
         if let Some(life) = life
-            && let Err(error) = self.volumes().set_life(name, life).await
+            && let Err(error) = self.volumes().set_life(name, life, restore_of(order, name, life)).await
         {
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }
@@ -201,6 +202,13 @@ fn has_probe_succeeded(code: Option<i32>) -> Result<bool, Error> {
 /// Logs a step that has changed the disk. The agent may die after each one; `tests/transfers` makes it die there.
 pub(super) fn log_step(transfer: TransferId, step: &'static str) {
     debug!(transfer_id = %transfer, step, "a step of a transfer is complete");
+}
+
+/// Returns the id of a restore or a load, unless `life` is the one that it begins for incomplete data.
+fn restore_of(order: &TransferOrder, name: &str, life: LifeId) -> Option<TransferId> {
+    let id: TransferId = order.id.parse().ok()?;
+    let reads_backup = matches!(order.work, Some(Work::Restore(_)));
+    (reads_backup && life != LifeId::beginning_with(id.bits(), name)).then_some(id)
 }
 
 /// Returns the life that an order names for a volume. Managers before format 14 name none.

@@ -22,7 +22,7 @@ pub(super) async fn check(
                 "the volume {name} was replaced by an empty one on its node; restore it, or give it up with `goatctl volume rm --forget {name}`"
             )));
         }
-        machine.volumes().set_life(name, new_life).await?;
+        machine.volumes().set_life(name, new_life, None).await?;
     } else if volume.life != Some(new_life) {
         return Ok(());
     }

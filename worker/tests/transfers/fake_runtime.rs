@@ -75,7 +75,7 @@ impl VolumeData for FakeRuntime {
         Ok(self.add_volume(name, labels, Some(transfer)))
     }
 
-    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
+    async fn set_life(&self, name: &str, life: LifeId, _: Option<TransferId>) -> Result<(), Error> {
         if *self.records_lives.lock() {
             self.volumes.lock().get_mut(name).expect("it exists").life = Some(life);
         }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | a volume of its [former identity](super::former_rows) | the row moves to the worker |
 //! | a volume that is recorded for it | the row is confirmed, and gets the life that the worker has recorded |
+//! | the result of a restore or a load that recovered managers have missed | the backups continue its life |
 //! | an unknown volume with the label of this cluster, as after a restore | a new row; a spare one if another node has the volume |
 //! | a spare copy that was [used last](super::last_use) | tasks use it from now on, unless some use another already |
 //! | an unknown volume without that label, or one of another node that may return | none |
@@ -78,6 +79,9 @@ fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId
     if found.life.is_none() || found.life == row.life || found.life == row.former_life {
         return row.life;
     }
+    if life_of_missed_restore(state, row, found).is_some() {
+        return found.life;
+    }
     let has_set_life = |transfer: &Transfer| {
         let is_recent = transfer.is_active() || state.clock_ms() < transfer.phase_since_ms + LATE_REPORT_MS;
         let is_of_row = transfer.volumes.contains(&row.name) && transfer.node == row.node;
@@ -92,6 +96,30 @@ fn life_after(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId
         sets_life && !is_of_snapshot && !is_row_newer && !is_report_newer && !has_begun_after(state, transfer, found)
     };
     if state.transfers().any(has_set_life) { row.life.or(found.life) } else { found.life }
+}
+
+/// Returns the life that a restore or a load has brought back, if only the lost managers have seen it succeed.
+fn life_of_missed_restore(state: &State, row: &Volume, found: &FoundVolume) -> Option<LifeId> {
+    let (id, life) = (found.restored_by?, found.life?);
+    if life == row.life() || found.life == row.former_life {
+        return None;
+    }
+    let has_life_of = |transfer: &Transfer| row.life == Some(transfer.new_life());
+    let is_missed = match state.transfer(id) {
+        // The recovery has ended it without knowing its result.
+        Some(known) => {
+            let is_latest =
+                has_life_of(known) || (state.pending_restore().is_some() && !state.transfers().any(has_life_of));
+            is_latest && known.error.as_deref() == Some(super::transfers::ABANDONED)
+        }
+        // An unknown one may also be older than the snapshot: on an older image of the disk, or before a load that has left no record.
+        None => {
+            let is_old_disk = found.last_use < row.last_use;
+            let is_in_doubt = state.transfers().any(|it| it.phase == TransferPhase::Failed && has_life_of(it));
+            state.pending_restore().is_some() && !is_old_disk && !is_in_doubt
+        }
+    };
+    is_missed.then_some(life)
 }
 
 /// Whether a task or a transfer that came after the end of this transfer has begun the reported life.
@@ -135,6 +163,10 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 if life.is_some_and(|life| life != row.life()) && !row.is_spare {
                     part_from_spares(apply, &row);
                     replaced.push(row.clone());
+                    if let Some(restored) = life_of_missed_restore(apply.state, &row, found) {
+                        super::backups::record_restore(apply, &row.name, restored);
+                        affects_placement = true;
+                    }
                 }
                 Volume { life, ..confirmed(row) }
             }

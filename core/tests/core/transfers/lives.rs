@@ -175,6 +175,60 @@ fn managers_from_a_snapshot_learn_of_a_life_that_has_begun_right_after_it() {
     assert_eq!(life(&leader), of_failed_load);
 }
 
+fn recover(leader: &mut Leader) {
+    let (name, address) = ("m9".into(), "m9.example:1".into());
+    leader.done(Action::BootstrapFromSnapshot { id: 100, name, address, skip_versions: 1_000 });
+}
+
+/// Reports the copy in use, and returns whether its backups then wait for a restore.
+fn awaits_restore_after(leader: &mut Leader, life: LifeId, restored_by: Option<TransferId>) -> bool {
+    let last_use = leader.state.only_copy("data").expect("one copy is in use").last_use;
+    let found = FoundVolume {
+        name: "data".into(),
+        creator: Some(SOURCE),
+        life: Some(life),
+        last_use,
+        restored_by,
+        ..Default::default()
+    };
+    leader.done(Action::ReportVolumes { node: SOURCE, found: vec![found] });
+    leader.state.awaits_restore(leader.state.backups_of("data").expect("it has a schedule"))
+}
+
+#[test]
+fn recovered_managers_learn_that_the_load_of_their_snapshot_has_succeeded() {
+    for (restored_by, awaits) in [(Some(SECOND), false), (Some(TransferId::from_bits(77)), true), (None, true)] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Done);
+        let saved = life(&leader);
+        let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
+        let work = TransferWork::Load { backup, command: vec!["load".into()], service: String::new() };
+        leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
+        let prepared =
+            TransferChange::Complete { id: SECOND, phase: TransferPhase::Preparing, progress: Default::default() };
+        leader.done(Action::ChangeTransfers(prepared));
+        recover(&mut leader);
+        assert_eq!(awaits_restore_after(&mut leader, saved, restored_by), awaits, "{restored_by:?}");
+    }
+}
+
+#[test]
+fn recovered_managers_continue_a_life_that_was_restored_after_their_snapshot() {
+    for (is_recovered, restored_by, awaits) in
+        [(true, Some(SECOND), false), (true, None, true), (false, Some(SECOND), true)]
+    {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Done);
+        if is_recovered {
+            recover(&mut leader);
+        }
+        let earlier = LifeId::beginning_with(77, "data");
+        assert_eq!(awaits_restore_after(&mut leader, earlier, restored_by), awaits, "{is_recovered} {restored_by:?}");
+    }
+}
+
 #[test]
 fn a_life_that_a_later_transfer_begins_counts_right_after_a_restore() {
     let mut leader = with_schedule(BackupMethod::Pause);

@@ -120,6 +120,7 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<
         at_most("volumes.name", "bytes", found.name.len(), most)?;
         at_most("volumes.cluster_id", "bytes", found.cluster_id.len(), MAX_NAME_BYTES)?;
         at_most("volumes.node_id", "bytes", found.node_id.len(), MAX_NAME_BYTES)?;
+        at_most("volumes.restored_by", "bytes", found.restored_by.len(), MAX_NAME_BYTES)?;
         at_most("volumes.life", "bytes", found.life.len(), MAX_NAME_BYTES)?;
         at_most("volumes.last_use_cluster_id", "bytes", found.last_use_cluster_id.len(), MAX_NAME_BYTES)?;
         if !is_path && !volume::is_volume_name(&found.name) {
@@ -138,6 +139,7 @@ pub(super) fn volumes(wire: v1::VolumeReport, cluster: ClusterId) -> Result<Vec<
             life,
             last_use,
             is_marked: found.is_marked,
+            restored_by: found.restored_by.parse().ok(),
         })
     };
     wire.volumes.into_iter().map(parse).collect()

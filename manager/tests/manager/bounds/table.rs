@@ -84,7 +84,11 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("ForgetVolumeRequest", &["name"], Bound::MaxBytes(goat_core::model::volume::MAX_NAME_BYTES)),
     ("ForgetVolumeRequest", &["node_id"], Bound::MaxBytes(ID_BYTES)),
     ("FoundVolume", &["name"], Bound::MaxBytes(goat_core::model::volume::MAX_PATH_RECORD_BYTES)),
-    ("FoundVolume", &["cluster_id", "node_id", "life", "last_use_cluster_id"], Bound::MaxBytes(MAX_NAME_BYTES)),
+    (
+        "FoundVolume",
+        &["cluster_id", "node_id", "life", "last_use_cluster_id", "restored_by"],
+        Bound::MaxBytes(MAX_NAME_BYTES),
+    ),
     ("FreezeRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
     ("GetConfigRequest", &["name"], Bound::MessageSize(MAX_FILE_REQUEST_BYTES)),
     ("GetJoinTokenRequest", &["request_id", "role"], Bound::MessageSize(MAX_JOIN_BYTES)),

@@ -106,6 +106,7 @@ pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId)
         life: machine.disk.data.get(name).and_then(|data| data.label),
         last_use: machine.disk.uses.get(name).copied().unwrap_or_default(),
         is_marked: machine.disk.uses.contains_key(name),
+        restored_by: None,
     });
     let found: Vec<_> = found.filter(|found| is_new_volume(&world.managers[manager].state, node, found)).collect();
     if !found.is_empty() {

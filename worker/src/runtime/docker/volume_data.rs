@@ -114,10 +114,10 @@ impl VolumeData for DockerRuntime {
         create(self, name.to_owned(), labels).await.map(local)
     }
 
-    async fn set_life(&self, name: &str, life: LifeId) -> Result<(), Error> {
+    async fn set_life(&self, name: &str, life: LifeId, restored_by: Option<TransferId>) -> Result<(), Error> {
         let volume = volume_records::inspect(self, name).await?;
         let Some(dir) = volume.as_ref().and_then(volume_records::mount_point) else { return Ok(()) };
-        volume_records::set_life(self, dir, life).await
+        volume_records::set_life(self, dir, life, restored_by).await
     }
 
     async fn staging_dir(&self, transfer: TransferId) -> Result<PathBuf, Error> {

@@ -5,7 +5,7 @@
 //! | `goat-copy.json` | the id of this copy and the number of its backups, which show that the disk has gone back |
 //! | `goat-first-use.json` | like `goat-use.json`, for the last transfer that has filled the volume, or else for its first task |
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
-//! | `goat-life.json` | the volume's present life, if that is not the one in its label |
+//! | `goat-life.json` | the volume's present life, if that is not the one in its label, and the restore or load that has brought it back |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +13,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
-use goat_core::model::{ClusterId, LifeId, NodeId, volume};
+use goat_core::model::{ClusterId, LifeId, NodeId, TransferId, volume};
 use goat_system::atomic_file::{self, Durability};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -130,6 +130,8 @@ impl LocalVolume {
 #[derive(Debug, Serialize, Deserialize)]
 struct LifeRecord {
     life: LifeId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restored_by: Option<TransferId>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -197,6 +199,11 @@ pub(super) fn life_of(volume: &Volume) -> Option<LifeId> {
     record.map(|record| record.life).or_else(|| volume.labels.get(labels::LIFE)?.parse().ok())
 }
 
+/// Returns the successful restore or load that has given a volume its present life.
+pub(super) fn restore_of(volume: &Volume) -> Option<TransferId> {
+    read::<LifeRecord>(volume, LIFE_FILE)?.restored_by
+}
+
 pub(super) fn last_use_of(volume: &Volume) -> Option<UseRecord> {
     read(volume, USE_FILE)
 }
@@ -211,8 +218,13 @@ pub(super) fn unmarked_dir(volume: &Volume) -> Option<&Path> {
     plain_dir(volume).filter(|dir| !is_marked(volume) && dir.exists())
 }
 
-pub(super) async fn set_life(runtime: &DockerRuntime, dir: &Path, life: LifeId) -> Result<(), Error> {
-    write(runtime, dir.with_file_name(LIFE_FILE), LifeRecord { life }).await
+pub(super) async fn set_life(
+    runtime: &DockerRuntime,
+    dir: &Path,
+    life: LifeId,
+    restored_by: Option<TransferId>,
+) -> Result<(), Error> {
+    write(runtime, dir.with_file_name(LIFE_FILE), LifeRecord { life, restored_by }).await
 }
 
 /// Gives a life to each volume that a person has created, if it is empty or takes the place of a marked one. It would otherwise pass
@@ -238,7 +250,7 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
             (is_substitute || starts_empty).then(|| dir.to_owned())
         };
         if let Ok(Some(dir)) = tokio::task::spawn_blocking(dir_if_new).await
-            && let Err(error) = set_life(runtime, &dir, life).await
+            && let Err(error) = set_life(runtime, &dir, life, None).await
         {
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }

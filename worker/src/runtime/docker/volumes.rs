@@ -273,6 +273,7 @@ fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
             last_use: last_use.map_or(0, |record| record.fencing_token),
             last_use_cluster_id: last_use.map(|record| record.cluster.to_string()).unwrap_or_default(),
             is_marked: volume_records::is_marked(&volume),
+            restored_by: volume_records::restore_of(&volume).map(|id| id.to_string()).unwrap_or_default(),
             name: volume.name,
             is_empty: false,
         }

@@ -102,7 +102,7 @@ async fn has_other_life(job: &Job<'_>, name: &str, expected: &[String]) -> Resul
 /// Begins a life, so that the present data displaces no earlier backup.
 async fn begin_life(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<(), Error> {
     // The record stays, so each backup ends here until the managers know the new life.
-    let begun = job.machine.volumes().set_life(name, LifeId::beginning_with(job.id.bits(), name)).await;
+    let begun = job.machine.volumes().set_life(name, LifeId::beginning_with(job.id.bits(), name), None).await;
     if !origin.is_confirmed {
         return Err(Error::permanent(empty_start_text(name)));
     }
