@@ -33,6 +33,8 @@ use crate::task::files::{
 /// Tasks whose files are fetched at the same time.
 const MAX_FETCHES: usize = 4;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Exists in the directory of a task while all its files do.
+const COMPLETE: &str = "complete";
 
 /// Gets and removes the files of this node's tasks.
 #[derive(Debug, Clone)]
@@ -75,7 +77,8 @@ impl TaskFiles {
         Self { node, source: None, api: Arc::default() }
     }
 
-    /// Writes the files of a task that is about to start, and adds its secret variables to the request.
+    /// Writes the files of a task that is about to start, and adds its secret variables to the request. If no manager can send
+    /// them, the task keeps those that it has got before a restart of the agent.
     ///
     /// # Errors
     /// `Unreachable` if no manager answers or the files cannot be written: the task can be tried again.
@@ -90,8 +93,11 @@ impl TaskFiles {
                 contents => contents.map(Ok),
             }
         });
+        let fetched = fetched.await;
+        if fetched.is_err() && self.reuse(request).is_ok() {
+            return Ok(());
+        }
         let contents = fetched
-            .await
             .map_err(|error| retry(format!("the secrets and configs are not available: {error}")))?
             .map_err(|problem| Error::failed(FailureReason::SecretMissing, problem))?;
         // The runtime unpacks a seed itself.
@@ -109,6 +115,21 @@ impl TaskFiles {
         let written = tokio::task::spawn_blocking(move || write_all(&dir, &files, &contents)).await;
         let written = written.unwrap_or_else(|panic| Err(io::Error::other(panic.to_string())));
         written.map_err(|error| retry(format!("the secrets and configs cannot be written to {MEMORY}: {error}")))
+    }
+
+    /// Reads the secret variables from the files of an earlier attempt. Fails unless it has written all. Blocks only on memory.
+    fn reuse(&self, request: &mut StartRequest) -> io::Result<()> {
+        let dir = dir_of(self.node, request.meta.task);
+        let _guard = NODE_DIR.lock();
+        check_private(&node_dir(self.node))?;
+        fs::metadata(dir.join(COMPLETE))?;
+        let mut variables = Vec::new();
+        for (at, file) in request.spec.files.iter().enumerate().filter(|(_, file)| file.is_variable) {
+            let content = fs::read(dir.join(at.to_string()))?;
+            variables.push(contents::variable(file, &content).map_err(io::Error::other)?);
+        }
+        request.secret_env = variables;
+        Ok(())
     }
 
     /// Returns the cluster's login for the image of a task, if it has one.
@@ -203,7 +224,14 @@ fn write_all(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::Res
     if statfs(MEMORY)?.filesystem_type() != TMPFS_MAGIC {
         return Err(io::Error::other("it is not a file system in memory"));
     }
-    with_private_dir(dir, || write_files(dir, files, contents))
+    with_private_dir(dir, || {
+        let mark = dir.join(COMPLETE);
+        if mark.exists() {
+            fs::remove_file(&mark)?;
+        }
+        write_files(dir, files, contents)?;
+        fs::write(mark, "")
+    })
 }
 
 fn write_files(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::Result<()> {
@@ -240,11 +268,11 @@ fn write_files(dir: &Path, files: &[ServiceFile], contents: &[Vec<u8>]) -> io::R
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::FileKind;
+    use goat_core::model::{FileKind, ServiceSpec};
 
     use super::*;
     use crate::runtime::ObservedState;
-    use crate::task::samples::meta;
+    use crate::task::samples::{meta, request};
 
     #[test]
     fn a_link_or_an_open_directory_in_place_of_the_nodes_directory_is_not_used() {
@@ -264,6 +292,32 @@ mod tests {
         let in_open = write_all(&dir_of(node, task), &[], &[]);
         fs::remove_dir_all(&root).expect("removed");
         assert!(in_open.expect_err("others can use it").to_string().contains("not a private directory"));
+    }
+
+    #[tokio::test]
+    async fn without_a_manager_a_task_keeps_only_complete_files() {
+        let node = NodeId::from_bits(rand::random());
+        let variable = ServiceFile {
+            kind: FileKind::Secret,
+            name: "db".into(),
+            target: "PASSWORD".into(),
+            user_id: 0,
+            group_id: 0,
+            mode: 0o400,
+            is_template: false,
+            is_variable: true,
+            is_archive: false,
+        };
+        let broken = ServiceFile { is_archive: true, ..variable.clone() };
+        let mut request = request(7, ServiceSpec { files: vec![variable], ..ServiceSpec::default() });
+        let (files, dir) = (TaskFiles::without_managers(node), dir_of(node, request.meta.task));
+        assert!(files.write(&mut request).await.is_err());
+        write_all(&dir, &request.spec.files, &[b"one\n".into()]).expect("written");
+        files.write(&mut request).await.expect("the files are there");
+        assert_eq!(request.environment().get("PASSWORD").map(String::as_str), Some("one"));
+        assert!(write_all(&dir, &[broken], &[b"no archive".into()]).is_err());
+        assert!(files.write(&mut request).await.is_err());
+        files.remove(request.meta.task);
     }
 
     #[test]

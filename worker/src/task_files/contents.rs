@@ -21,15 +21,18 @@ pub(super) fn prepare(request: &mut StartRequest, contents: &[Vec<u8>]) -> Resul
             false => content.clone(),
         };
         if file.is_variable {
-            // Editors and `echo` end a file with a newline, which is not a part of the password.
-            let value = text(file, &content)?;
-            request
-                .secret_env
-                .push((file.target.clone(), Secret::new(value.strip_suffix('\n').unwrap_or(value).to_owned())));
+            request.secret_env.push(variable(file, &content)?);
         }
         prepared.push(content);
     }
     Ok(prepared)
+}
+
+/// Returns the name and the value of a secret variable.
+pub(super) fn variable(file: &ServiceFile, content: &[u8]) -> Result<(String, Secret), String> {
+    // Editors and `echo` end a file with a newline, which is not a part of the password.
+    let value = text(file, content)?;
+    Ok((file.target.clone(), Secret::new(value.strip_suffix('\n').unwrap_or(value).to_owned())))
 }
 
 fn text<'a>(file: &ServiceFile, content: &'a [u8]) -> Result<&'a str, String> {
