@@ -444,6 +444,9 @@ fn continue_stopping(apply: &mut Apply<'_>, mut row: Transfer) {
     }
 }
 
+/// The error of a transfer that a recovery has ended. Stored rows are compared with it.
+pub(super) const ABANDONED: &str = "the managers were recovered from an earlier state; check `goatctl volume ls`";
+
 /// Ends all transfers after a recovery. Lost managers may have completed them, and a repetition would overwrite newer data.
 pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
     for row in apply.state.active_transfers().cloned().collect::<Vec<_>>() {
@@ -451,7 +454,7 @@ pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {
         if !apply.state.is_in_place(&row) {
             row.successors.iter().for_each(|id| apply.delete_task(*id));
         }
-        fail(apply, row, "the managers were recovered from an earlier state; check `goatctl volume ls`".into());
+        fail(apply, row, ABANDONED.into());
     }
 }
 
