@@ -2,15 +2,30 @@
 
 /// The short options that take a value.
 const VALUE_OPTIONS: &str = "dfFhIjLnNpPStTU";
-const LONG_OPTIONS: [(&str, &str); 6] =
-    [("c", "clean"), ("I", "index"), ("P", "function"), ("s", "schema-only"), ("t", "table"), ("T", "trigger")];
+const LONG_OPTIONS: [(&str, &str); 8] = [
+    ("c", "clean"),
+    ("C", "create"),
+    ("f", "file"),
+    ("I", "index"),
+    ("P", "function"),
+    ("s", "schema-only"),
+    ("t", "table"),
+    ("T", "trigger"),
+];
 
-/// One call of pg_restore: the long name of each option, and the text after it.
+/// One call of pg_restore.
 #[derive(Debug)]
-pub struct Call(Vec<(String, String)>);
+pub struct Call {
+    /// The word that ends with `pg_restore`. It may name a script of the user.
+    pub program: String,
+    /// The long name of each option, and the text after it.
+    options: Vec<(String, String)>,
+}
 
 impl Call {
-    fn parse(words: &[&str]) -> Self {
+    fn parse(program: &str, arguments: &[&str]) -> Self {
+        let own = without_inner_commands(&arguments.join(" "));
+        let words: Vec<&str> = own.split_whitespace().collect();
         let mut options = Vec::new();
         for (index, word) in words.iter().enumerate() {
             let next = words.get(index + 1).copied().unwrap_or_default();
@@ -25,17 +40,18 @@ impl Call {
                 }
             }
         }
-        Self(options.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        let options = options.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { program: program.to_owned(), options }
     }
 
     /// Whether the call has the option with this long name.
     pub fn has(&self, option: &str) -> bool {
-        self.0.iter().any(|(name, _)| name == option)
+        self.options.iter().any(|(name, _)| name == option)
     }
 
     /// Whether the call has a selecting option, but not with this value.
     fn leaves_out(&self, option: &str, wanted: &str) -> bool {
-        self.has(option) && !self.0.iter().any(|(name, value)| name == option && value == wanted)
+        self.has(option) && !self.options.iter().any(|(name, value)| name == option && value == wanted)
     }
 
     /// `-n`, `-N` and `-L` do not count: whole loads use them to skip extensions.
@@ -45,12 +61,27 @@ impl Call {
     }
 }
 
+/// Removes what is in parentheses or backticks: the options in `$(ls -t)` belong to another program.
+fn without_inner_commands(arguments: &str) -> String {
+    let mut own = String::new();
+    let mut depth = 0_usize;
+    for letter in arguments.split('`').step_by(2).flat_map(str::chars) {
+        match letter {
+            '(' => depth += 1,
+            ')' => depth = depth.saturating_sub(1),
+            _ if depth == 0 => own.push(letter),
+            _ => {}
+        }
+    }
+    own
+}
+
 /// Returns the calls of pg_restore in a command or its script.
 pub fn calls(command: &[String]) -> Vec<Call> {
     let line = command.join(" ").replace("\\\n", " ").replace(['"', '\''], "");
     let call = |part: &str| {
         let words: Vec<&str> = part.split_whitespace().skip_while(|word| !word.ends_with("pg_restore")).collect();
-        (!words.is_empty()).then(|| Call::parse(&words))
+        words.split_first().map(|(program, arguments)| Call::parse(program, arguments))
     };
     line.split(['|', '&', ';', '\n']).filter_map(call).collect()
 }
@@ -78,6 +109,8 @@ mod tests {
             ("pg_restore -n audit --schema='public' --data-only", false),
             ("pg_restore -s dump; pg_restore --section=data dump", false),
             ("timeout -s KILL 60 pg_restore -f - | psql -t", false),
+            ("pg_restore -h $(hostname -s) -d `ls -t`", false),
+            ("out=$(pg_restore -h $(hostname) -t pages)", true),
             ("mysql -t", false),
             ("", false),
         ] {

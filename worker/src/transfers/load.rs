@@ -10,6 +10,7 @@ use std::path::Path;
 
 use futures::TryStreamExt;
 use goat_core::model::LifeId;
+use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
 use tokio::io::AsyncWriteExt;
 
@@ -122,9 +123,9 @@ async fn pass(
 /// Whether pg_restore has written its SQL to the output or a file, and nothing in the command may have executed it too, as `psql -a` does.
 fn has_only_printed(command_line: &str, output: &str) -> bool {
     let may_have_client = command_line.contains("psql") || command_line.contains(['|', '&', ';', '\n']);
-    let words = command_line.split(' ').skip_while(|word| !Path::new(word).ends_with("pg_restore"));
-    let mut own_words = words.take_while(|word| !word.contains(['(', '`']));
-    let has_file = own_words.any(|word| word.starts_with("-f") || word.starts_with("--file"));
+    let calls = pg_restore::calls(&[command_line.to_owned()]);
+    // In a script with a similar name, `-f` may mean anything.
+    let has_file = calls.iter().any(|call| Path::new(&call.program).ends_with("pg_restore") && call.has("file"));
     command_line.contains("pg_restore") && !may_have_client && (has_file || output.contains(END_OF_POSTGRES_DUMP))
 }
 
@@ -169,10 +170,15 @@ mod tests {
         assert!(has_only_printed("pg_restore --clean -f -", printed));
         assert!(!has_only_printed("sh -c pg_restore -f - | psql -a", printed));
         assert!(!has_only_printed("pg_restore -d app", "goat-unread 0"));
-        for line in ["pg_restore -f /tmp/sql", "sh -c /usr/bin/pg_restore -c --file=sql"] {
+        for line in ["pg_restore -f /tmp/sql", "pg_restore -cf sql", "sh -c /usr/bin/pg_restore -c --file=sql"] {
             assert!(has_only_printed(line, ""), "{line}");
         }
-        for line in ["sh -c pg_restore -f a && psql -f a", "pg_restore.sh -f", "sh -c pg_restore -d $(cut -f1 a)"] {
+        for line in [
+            "sh -c pg_restore -f a && psql -f a",
+            "pg_restore.sh -f",
+            "my_pg_restore -f",
+            "sh -c pg_restore -d $(cut -f1 a)",
+        ] {
             assert!(!has_only_printed(line, ""), "{line}");
         }
     }

@@ -3,6 +3,7 @@
 use goat_core::model::backup::{checksum_of_command, place_of};
 use goat_core::model::{LifeId, Mode, ServiceSpec};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
+use goat_core::volumes::pg_restore;
 use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{
     Backup, BackupStore, ForgetVolumeRequest, Node, RestoreVolumeRequest, Transfer, Volume, VolumeBackups,
@@ -123,8 +124,8 @@ async fn start(
 
 /// Whether a command drops only the tables of its dump.
 fn keeps_later_tables(command: &[String]) -> bool {
-    let line = command.join(" ");
-    line.contains("pg_restore") && line.contains("--clean") && !line.contains("--create")
+    let calls = pg_restore::calls(command);
+    calls.iter().any(|call| call.has("clean")) && !calls.iter().any(|call| call.has("create"))
 }
 
 /// Names the services that will not see the restored data, or not run again with it.
@@ -483,6 +484,7 @@ mod tests {
     fn only_a_load_into_the_present_database_keeps_later_tables() {
         let keeps = |line: &str| keeps_later_tables(&[line.to_owned()]);
         assert!(keeps("pg_restore -d app --clean"));
+        assert!(keeps("pg_restore -cd app") && !keeps("pg_restore --clean -C") && !keeps("sh -c pg_restore"));
         assert!(!keeps("pg_restore -d postgres --clean --create") && !keeps("mysql app"));
     }
 
