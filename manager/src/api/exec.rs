@@ -138,14 +138,17 @@ impl Exec {
     ) -> Result<(Streaming<ExecOutput>, Permit), Status> {
         reads::linearize(group).await.map_err(|error| error.into_status(group))?;
         let (task, node) = target_of(&group.view().read(), &start)?;
-        if let Some(WorkerOperation::ListBackups(request)) = operation_of(&start)? {
-            // The worker gets restic's variables in place of the store.
-            start.env = super::transfers::open_store(group, &request.store.unwrap_or_default().into())?;
-            start.command.clear();
-        }
-        if let Some(WorkerOperation::RemoveVolume(_)) = operation_of(&start)? {
-            // The worker checks where these paths lead. An older one ignores them.
-            start.env = group.view().read().store_paths();
+        match operation_of(&start)? {
+            Some(WorkerOperation::ListBackups(request)) => {
+                // The worker gets restic's variables in place of the store.
+                start.env = super::transfers::open_store(group, &request.store.unwrap_or_default().into())?;
+                start.command.clear();
+            }
+            Some(WorkerOperation::RemoveVolume(_)) => {
+                // The worker checks where these paths lead. An older one ignores them.
+                start.env = group.view().read().store_paths();
+            }
+            _ => {}
         }
         let permit = self.sessions.reserve_stream(node)?;
         let stream_id = format!("{task}-{:016x}", rand::random::<u64>());
