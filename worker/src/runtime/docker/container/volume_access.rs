@@ -19,6 +19,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
+use tokio::sync::OnceCell;
 use tracing::warn;
 
 use super::labels;
@@ -73,6 +74,7 @@ pub(super) struct VolumeAccess<'a> {
     runtime: &'a DockerRuntime,
     location: &'a Location,
     container: String,
+    dir: OnceCell<Option<PathBuf>>,
 }
 
 impl Location {
@@ -99,7 +101,7 @@ impl Location {
         let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
         let created = with_timeout(timeouts::START, runtime.client()?.create_container(Some(options), body)).await;
         let container = created.map_err(DockerError::into_create_error)?.id;
-        Ok(Opened { access: VolumeAccess { runtime, location: self, container }, _lock: lock })
+        Ok(Opened { access: VolumeAccess { runtime, location: self, container, dir: OnceCell::new() }, _lock: lock })
     }
 }
 
@@ -127,7 +129,7 @@ pub(super) struct Opened<'a> {
 impl Opened<'_> {
     /// Removes the container, and passes on the result of the work.
     pub(super) async fn close<T>(self, result: Result<T, Error>) -> Result<T, Error> {
-        let VolumeAccess { runtime, location, container } = &self.access;
+        let VolumeAccess { runtime, location, container, .. } = &self.access;
         if let Err(error) = runtime.remove_by_name(container).await {
             warn!(volume = location.volume, %error, "the container that gave access to a volume could not be removed");
         }
@@ -142,6 +144,12 @@ impl VolumeAccess<'_> {
 
     pub(super) async fn local_volume(&self) -> Result<Option<LocalVolume>, Error> {
         self.runtime.find_volume(self.volume()).await
+    }
+
+    /// Returns the volume's directory on the node. Docker is asked once: the container keeps the volume from being removed.
+    async fn dir(&self) -> Result<Option<PathBuf>, Error> {
+        let find = || async { self.local_volume().await.map(|found| found.and_then(|volume| volume.dir)) };
+        self.dir.get_or_try_init(find).await.cloned()
     }
 
     pub(super) fn container(&self) -> &str {
@@ -205,7 +213,7 @@ impl VolumeAccess<'_> {
 
     /// Makes a write durable, if the agent can reach the volume's directory. The next one may replace the file that it has saved.
     async fn sync(&self) -> Result<(), Error> {
-        let Some(dir) = self.local_volume().await?.and_then(|volume| volume.dir) else {
+        let Some(dir) = self.dir().await? else {
             return Ok(());
         };
         let synced = tokio::task::spawn_blocking(move || std::fs::File::open(dir).map_or(Ok(()), rustix::fs::syncfs));
@@ -221,7 +229,7 @@ impl VolumeAccess<'_> {
         if paths.is_empty() {
             return Ok(());
         }
-        let dir = self.local_volume().await?.and_then(|volume| volume.dir);
+        let dir = self.dir().await?;
         let Location { volume, subpath, .. } = self.location.clone();
         let deleted = tokio::task::spawn_blocking(move || {
             // Children come before their directories.
