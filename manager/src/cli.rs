@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use goat_observe::{LogBuffer, LogOptions, TraceOptions, TracingGuard};
-use goat_system::{error_chain, man, stall};
+use goat_system::{error_chain, man, stall, stdout};
 use goat_tls::{JoinToken, Network, token};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -173,17 +173,23 @@ fn init(manager: NewManagerArgs, client: Option<PathBuf>, from_snapshot: Option<
     match from_snapshot {
         Some(file) => {
             let restoring = offline::restore::restore(&manager, &file, &client);
-            println!("{}", small_runtime()?.block_on(restoring)?);
+            stdout::print_line(small_runtime()?.block_on(restoring)?)?;
         }
         None => {
             let cluster = small_runtime()?.block_on(bootstrap::bootstrap_on(&manager, &client, None))?;
-            println!("created cluster {cluster}: manager {name} at {}, data in {dir}", manager.address);
+            stdout::print_line(format_args!(
+                "created cluster {cluster}: manager {name} at {}, data in {dir}",
+                manager.address
+            ))?;
         }
     }
-    println!("start it:     {}", start_command(&manager));
+    stdout::print_line(format_args!("start it:     {}", start_command(&manager)))?;
     if !manager.is_plaintext {
-        println!("credentials:  {}, for goatctl --credentials; keep them secret", client.display());
-        println!("add another:  goat-manager join, with the output of `goatctl cluster join-token manager`");
+        stdout::print_line(format_args!(
+            "credentials:  {}, for goatctl --credentials; keep them secret",
+            client.display()
+        ))?;
+        stdout::print_line("add another:  goat-manager join, with the output of `goatctl cluster join-token manager`")?;
     }
     Ok(())
 }
@@ -211,17 +217,20 @@ fn join(
     let joining = join::join_cluster_over(&manager, managers, token.as_ref(), bind_source, Network::TCP);
     let (cluster, id) = small_runtime()?.block_on(joining)?;
     let (name, dir) = (&manager.name, manager.data_dir.display());
-    println!("joined cluster {cluster} as manager {name}, number {id}, at {}, data in {dir}", manager.address);
-    println!("start it:     {}", start_command(&manager));
+    stdout::print_line(format_args!(
+        "joined cluster {cluster} as manager {name}, number {id}, at {}, data in {dir}",
+        manager.address
+    ))?;
+    stdout::print_line(format_args!("start it:     {}", start_command(&manager)))?;
     Ok(())
 }
 
 fn check(data_dir: &Path, json: bool) -> anyhow::Result<()> {
     let report = offline::check::check(data_dir)?;
     if json {
-        println!("{}", serde_json::to_string_pretty(&report)?);
+        stdout::print_line(serde_json::to_string_pretty(&report)?)?;
     } else {
-        print!("{report}");
+        stdout::print(&report)?;
     }
     let problems = report.problems.len();
     anyhow::ensure!(report.is_healthy(), "{} has {problems} problems, see above", data_dir.display());
@@ -230,16 +239,16 @@ fn check(data_dir: &Path, json: bool) -> anyhow::Result<()> {
 
 fn recover(data_dir: &Path, advertise: Option<String>, yes: bool) -> anyhow::Result<()> {
     let recovery = offline::recover::plan(data_dir)?;
-    print!("{recovery}");
+    stdout::print(&recovery)?;
     if recovery.is_done {
         return Ok(());
     }
     if !yes {
-        println!("nothing was changed: repeat with --yes to perform the recovery");
+        stdout::print_line("nothing was changed: repeat with --yes to perform the recovery")?;
         return Ok(());
     }
-    println!("{}", recovery.perform(advertise)?);
-    println!("done. Start it with `goat-manager run`, then add managers with `goat-manager join`");
+    stdout::print_line(recovery.perform(advertise)?)?;
+    stdout::print_line("done. Start it with `goat-manager run`, then add managers with `goat-manager join`")?;
     Ok(())
 }
 

@@ -6,6 +6,7 @@
 //! backoff         delays between retries
 //! clock           the wall clock, and the monotonic clock for leases
 //! error_chain     formats an error with its causes, for the final message of a program
+//! stdout          prints results, also into a pipe that its reader has closed
 //! notify          reports readiness, status and liveness to systemd
 //! stall           aborts a process if one of its components stops making progress
 //! man             man pages, generated from the same definitions as the help texts
@@ -27,6 +28,7 @@ pub mod notify;
 pub mod private_socket;
 pub mod size;
 pub mod stall;
+pub mod stdout;
 pub mod task_set;
 
 /// The text of `--version`, as in `0.2.0 (6d4cfd95)`.

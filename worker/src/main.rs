@@ -12,7 +12,7 @@ use goat_core::model::NodeId;
 use goat_observe::{LogFormat, LogOptions, TraceOptions, TracingGuard};
 use goat_system::stall::Watchdog;
 use goat_system::task_set::TaskSet;
-use goat_system::{error_chain, notify};
+use goat_system::{error_chain, notify, stdout};
 use goat_tls::{JoinToken, token};
 use goat_worker::config::{Config, Options, man};
 use goat_worker::fence::{DockerDaemon, watchdog};
@@ -166,7 +166,7 @@ fn main() -> ExitCode {
 fn check(config: &Config) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let findings = runtime.block_on(goat_worker::check::examine(config));
-    findings.iter().for_each(|finding| println!("{finding}"));
+    findings.iter().try_for_each(stdout::print_line)?;
     anyhow::ensure!(!findings.iter().any(goat_worker::check::Finding::is_failure), "this machine cannot run tasks");
     Ok(())
 }
@@ -175,8 +175,8 @@ fn join(managers: &[String], dir: &Path, token: &TokenArgs, bind_source: Option<
     let token = token.read()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (cluster, node) = runtime.block_on(credentials::join(dir, managers, &token, bind_source))?;
-    println!("joined cluster {cluster} as node {node}, data in {}", dir.display());
-    println!("start it:     goat-worker run --data-dir {}", dir.display());
+    stdout::print_line(format_args!("joined cluster {cluster} as node {node}, data in {}", dir.display()))?;
+    stdout::print_line(format_args!("start it:     goat-worker run --data-dir {}", dir.display()))?;
     Ok(())
 }
 

@@ -220,3 +220,16 @@ async fn a_restore_of_several_services_is_atomic() {
     let good = vec![change(1, version("a"), Some(spec("a", "i:2"))), change(2, version("b"), None)];
     send(0, 11, good).await.expect("the changes are valid");
 }
+
+#[test]
+fn a_closed_pipe_does_not_fail_a_command() {
+    let dir = TempDir::new().expect("created");
+    for line in ["init --name m1 --advertise 127.84.255.8:7700", "check"] {
+        let (reader, writer) = std::io::pipe().expect("created");
+        drop(reader);
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_goat-manager"));
+        command.args(line.split(' ')).arg("--data-dir").arg(dir.path().join("m1")).stdout(writer);
+        let output = command.output().expect("the binary starts");
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+}
