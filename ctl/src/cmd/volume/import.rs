@@ -24,6 +24,9 @@ use crate::exit::{Failure, print_stderr};
 const QUEUED_PARTS: usize = 16;
 /// The place of the word `ustar` in the first block of an archive.
 const MAGIC_AT: usize = 257;
+const BLOCK_BYTES: u64 = 512;
+/// The place of an entry's type in its header.
+const TYPE_AT: usize = 156;
 /// An archive ends with two blocks of zeros.
 const END_OF_ARCHIVE_BYTES: u64 = 1_024;
 /// tar fills its last record with zeros: 10 KiB, unless a user has chosen larger ones.
@@ -98,6 +101,12 @@ fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+fn read_block(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut block = Vec::new();
+    input.take(BLOCK_BYTES).read_to_end(&mut block)?;
+    Ok(block)
+}
+
 impl Source {
     fn open(path: &Path, owner: Option<(u32, u32)>, replaces: bool) -> Result<Self, Failure> {
         // An empty directory only empties a volume. Its owner and its mode would keep the tasks from writing.
@@ -113,9 +122,12 @@ impl Source {
         if owner.is_some() {
             return Err(Failure::usage("--owner is only for a directory; an archive has its own owners"));
         }
-        let mut head = Vec::new();
-        input.by_ref().take(MAGIC_AT as u64 + 5).read_to_end(&mut head).map_err(failed)?;
-        if head.get(MAGIC_AT..) != Some(b"ustar") {
+        let mut head = read_block(&mut input).map_err(failed)?;
+        // The label of `tar -V` is no file, and its header has neither the word nor a size.
+        if head.get(TYPE_AT) == Some(&b'V') {
+            head = read_block(&mut input).map_err(failed)?;
+        }
+        if head.get(MAGIC_AT..MAGIC_AT + 5) != Some(b"ustar") {
             return Err(Failure::usage(format!(
                 "{} is neither a directory nor a tar archive without compression",
                 path.display()
@@ -345,5 +357,27 @@ mod tests {
             let error = copy_archive(&whole[..length], io::sink()).expect_err("it is cut");
             assert!(error.to_string().contains("incomplete"), "{length}: {error}");
         }
+    }
+
+    #[test]
+    fn the_label_of_an_archive_is_left_out() {
+        let mut label = Header::new_old();
+        label.set_path("monday").expect("it fits");
+        label.set_entry_type(EntryType::new(b'V'));
+        label.set_cksum();
+        let mut header = Header::new_gnu();
+        header.set_size(0);
+        let mut builder = Builder::new(Vec::new());
+        builder.append_data(&mut header, "db", io::empty()).expect("added");
+        let plain = builder.into_inner().expect("finished");
+        let file = tempfile::NamedTempFile::new().expect("created");
+        let open = |rest: &[u8]| {
+            std::fs::write(file.path(), [&label.as_bytes()[..], rest].concat()).expect("written");
+            Source::open(file.path(), None, false)
+        };
+        let mut sent = Vec::new();
+        open(&plain).expect("opened").write_to(&mut sent).expect("copied");
+        assert!(sent.starts_with(&plain) && sent.ends_with(END_OF_IMPORT));
+        assert!(open(&[0; 1_024]).is_err());
     }
 }
