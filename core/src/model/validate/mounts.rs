@@ -1,6 +1,7 @@
 //! Validation of mounts, secrets and configs.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use super::{Invalid, ensure, ensure_within};
 use crate::model::file::is_file_name;
@@ -37,7 +38,12 @@ pub(super) fn validate(spec: &ServiceSpec) -> Result<(), Invalid> {
 pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
     let (count, most) = (volume::local_mounts(spec).count(), volume::MAX_PER_SERVICE);
     ensure_within("mounts", count, "local volumes", most, "; use directories of one volume")?;
+    let mut targets = BTreeSet::new();
     for mount in &spec.mounts {
+        // Stored services may have `/d` next to `/d/`, so `validate` compares only the texts.
+        ensure(targets.insert(Path::new(&mount.target)), "mounts", || {
+            format!("the target {:?} is mounted twice", mount.target)
+        })?;
         let is_known = PROPAGATIONS.contains(&mount.propagation.as_str()) && mount.source.starts_with('/');
         ensure(mount.propagation.is_empty() || is_known, "mounts", || {
             format!(
@@ -99,7 +105,7 @@ pub(super) fn validate_files(spec: &ServiceSpec) -> Result<(), Invalid> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::Mount;
+    use crate::model::{Mount, Tmpfs};
 
     #[test]
     fn a_subpath_stays_inside_a_named_volume() {
@@ -127,6 +133,17 @@ mod tests {
         }
         for source in ["/srv/data", "data", "pg_data-1.2"] {
             assert_eq!(validate_sources(&with(source)), Ok(()), "{source}");
+        }
+    }
+
+    #[test]
+    fn two_spellings_of_a_target_are_refused_when_submitted() {
+        for (target, is_accepted) in [("/d/", false), ("//d", false), ("/d/.", false), ("/d/tmp/", true)] {
+            let data = Mount { source: "data".into(), target: "/d".into(), ..Mount::default() };
+            let memory = Mount { target: target.into(), tmpfs: Some(Tmpfs::default()), ..Mount::default() };
+            let spec = ServiceSpec { mounts: vec![data, memory], ..ServiceSpec::default() };
+            assert_eq!(validate_sources(&spec).is_ok(), is_accepted, "{target}");
+            assert_eq!(validate(&spec), Ok(()), "{target}");
         }
     }
 }
