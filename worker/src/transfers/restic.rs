@@ -455,4 +455,23 @@ mod tests {
         assert!(is_full("/s/data/1f/1f-tmp-14"));
         assert!(!is_full("/tmp/restic-temp-pack-14"));
     }
+
+    #[test]
+    fn the_write_probe_writes_to_the_store_and_leaves_no_lock() {
+        let store = tempfile::tempdir().expect("created");
+        let restic = |arguments: &[&str]| {
+            let mut command = std::process::Command::new("restic");
+            command.env("RESTIC_PASSWORD", "test").args(["--no-cache", "--repo"]).arg(store.path());
+            command.args(arguments).output().map(|output| assert!(output.status.success(), "{output:?}"))
+        };
+        if restic(&["init"]).is_err() {
+            eprintln!("not run: needs restic");
+            return;
+        }
+        // restic creates this directory again when it writes a lock.
+        let locks = store.path().join("locks");
+        std::fs::remove_dir(&locks).expect("it is empty");
+        restic(WRITE_PROBE).expect("started");
+        assert_eq!(locks.read_dir().expect("the probe has written").count(), 0);
+    }
 }
