@@ -1,6 +1,7 @@
 //! The options of `service update` that change single entries of a list.
 
 use std::collections::HashMap;
+use std::path::Path;
 
 use clap::Args;
 use goat_core::model::Route;
@@ -83,13 +84,13 @@ impl ListChanges {
         remove(&mut spec.routes, &removed, is_same_route, "--route-rm: the service has no such route")?;
         spec.routes.retain(|route| !self.route_add.iter().any(|added| is_same_route(route, added)));
         spec.routes.extend(self.route_add.iter().cloned());
-        let is_target = |mount: &v1::Mount, target: &String| mount.target == *target;
+        let is_target = |mount: &v1::Mount, target: &String| Path::new(&mount.target) == Path::new(target);
         remove(&mut spec.mounts, &self.mount_rm, is_target, "--mount-rm: the service has no mount with such a target")?;
         let no_constraint = "--constraint-rm: the service has no such constraint";
         remove(&mut spec.constraints, &self.constraint_rm, v1::Constraint::eq, no_constraint)?;
         let no_preference = "--placement-pref-rm: the service has no such preference";
         remove(&mut spec.spread_over, &self.placement_pref_rm, String::eq, no_preference)?;
-        spec.mounts.retain(|mount| self.mount_add.iter().all(|added| added.target != mount.target));
+        spec.mounts.retain(|mount| self.mount_add.iter().all(|added| !is_target(mount, &added.target)));
         spec.ports.extend(ports::flatten(&self.publish_add));
         spec.mounts.extend(self.mount_add.iter().cloned());
         remove(
