@@ -15,6 +15,7 @@ mod file_search;
 mod first_fill;
 mod image_volumes;
 mod import;
+mod inner_mounts;
 mod job;
 mod load;
 mod omissions;

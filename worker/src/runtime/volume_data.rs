@@ -40,6 +40,8 @@ pub struct VolumeUser {
     pub created_at_s: i64,
     /// The names of all its volumes, by their targets.
     pub volumes: BTreeMap<String, String>,
+    /// The paths in the volume at which it has other mounts, if it mounts their parents read-only.
+    pub inner_mounts: Vec<PathBuf>,
 }
 
 impl VolumeUser {

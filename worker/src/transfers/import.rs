@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use super::first_fill::{COPY_INFIX, has_list, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
-use super::{file_search, subpaths, tar};
+use super::{file_search, inner_mounts, subpaths, tar};
 
 /// Time within which the client must begin, and send each further part.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -121,6 +121,7 @@ async fn receive(
     // An import without files is meant to empty the volume.
     let remedy = file_search::has_entries(dir).then_some("move the files there, or add it as an empty directory");
     subpaths::check(job, order, name, dir, remedy).await?;
+    inner_mounts::add_mount_points(job, name, dir).await?;
     if name.contains(COPY_INFIX) {
         let root = dir.to_owned();
         blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;

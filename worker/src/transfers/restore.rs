@@ -15,7 +15,7 @@ use super::job::{Error, Job, blocking, life_of, log_step};
 use super::restic::Restic;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::staging::{self, Staged};
-use super::{file_search, load, subpaths};
+use super::{file_search, inner_mounts, load, subpaths};
 
 /// Interval at which the disk is measured during a download.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,6 +71,9 @@ pub(super) async fn run(
         }
         let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
         subpaths::check(job, order, name, &staged.dir, remedy.as_deref()).await?;
+        if !is_load {
+            inner_mounts::add_mount_points(job, name, &staged.dir).await?;
+        }
         let life = life_after(job, &order.command, restore, name, &catalogue, &backup);
         staged.set_complete(name, backup.id, Some(life)).await?;
         log_step(job.id, "mark");

@@ -86,11 +86,31 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
         name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
         task: own.as_ref().and_then(labels::read_task),
         can_write: false,
+        inner_mounts: Vec::new(),
         is_by_path: false,
         is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
         created_at_s: container.created.unwrap_or(0),
         volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
     }
+}
+
+/// Returns [`VolumeUser::inner_mounts`] for the volume with this name and directory.
+fn inner_mounts(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
+    let path_in_volume = |inner: &MountPoint| {
+        let target = Path::new(inner.destination.as_deref()?);
+        let (outer, rest) = target.ancestors().skip(1).find_map(|parent| {
+            let outer = mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?;
+            Some((outer, target.strip_prefix(parent).ok()?))
+        })?;
+        let path = if outer.name.as_deref() == Some(name) {
+            rest.to_owned()
+        } else {
+            // A subpath is mounted by its path on the node.
+            Path::new(outer.source.as_deref()?).strip_prefix(dir?).ok()?.join(rest)
+        };
+        (outer.rw == Some(false) && path.iter().all(|part| part != "..")).then_some(path)
+    };
+    mounts.iter().filter_map(path_in_volume).collect()
 }
 
 #[async_trait::async_trait]
@@ -167,7 +187,9 @@ impl VolumeData for DockerRuntime {
         let describe = |container: ContainerSummary| {
             let can_write = has_mount(&container, |mount| is_of_volume(mount) && mount.rw != Some(false));
             let is_by_path = !has_mount(&container, has_name);
-            VolumeUser { can_write, is_by_path, ..user(self, container) }
+            let dir = volume.as_ref().and_then(volume_records::plain_dir);
+            let inner_mounts = inner_mounts(container.mounts.as_deref().unwrap_or_default(), name, dir);
+            VolumeUser { can_write, is_by_path, inner_mounts, ..user(self, container) }
         };
         Ok(listed.into_iter().map(describe).collect())
     }
