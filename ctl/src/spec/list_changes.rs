@@ -254,6 +254,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_target_is_found_in_another_spelling() {
+        let mount = |text| mounts::mount(text).expect("the mount is valid");
+        let mut spec = v1::ServiceSpec { mounts: vec![mount("a:/data"), mount("b:/old/")], ..Default::default() };
+        let changes =
+            ListChanges { mount_add: vec![mount("c:/data/")], mount_rm: vec!["/old".into()], ..ListChanges::default() };
+        changes.apply(&mut spec).expect("the mount exists");
+        assert_eq!(spec.mounts, [mount("c:/data/")]);
+    }
+
+    #[test]
     fn entries_are_removed_added_and_replaced() {
         let port = |text| ports::parse(text).expect("the port is valid");
         let mount = |text| mounts::mount(text).expect("the mount is valid");
