@@ -19,6 +19,11 @@ impl Planner {
             for owner in joined.filter_map(|(_, name)| state.service_by_name(name)) {
                 self.pending.on_service_changed(owner.id);
             }
+            // A failed load does not hold up the steps that a server needs to start.
+            let steps = state.service(*id).into_iter().flat_map(|service| &service.spec.placement.after);
+            for step in steps.filter_map(|name| state.service_by_name(name)) {
+                self.pending.on_service_changed(step.id);
+            }
             // Tasks may have waited for its completion.
             let idle = Mode::Replicated { replicas: 0 };
             if state.service(*id).is_none_or(|service| service.removed || service.spec.mode == idle) {

@@ -2,7 +2,7 @@
 
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{BackupReference, KEPT_TRANSFERS, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{FailureAction, Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec};
+use goat_core::model::{FailureAction, Job, Mode, RestartCondition, RunState, ServiceId, ServiceSpec, TaskState};
 use goat_core::orchestrator::status::{Convergence, ServiceStatus, SlotStatus};
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, blocker, command_task, plan_report};
@@ -314,8 +314,14 @@ fn has_started(leader: &Leader, service: ServiceId) -> bool {
 #[test]
 fn neither_an_update_nor_its_rollback_starts_a_step_after_a_failed_load() {
     let mut leader = running(mounting("data", 1));
-    begin_load(&mut leader);
     let step = start_step(&mut leader);
+    leader.run_workers_after(60_000);
+    leader.end_newest(step, 1, TaskState::Complete);
+    leader.run_workers();
+    let first = leader.newest(step, 1).id;
+    let is_repeated =
+        |leader: &Leader| leader.state.tasks_of_service(step).any(|it| it.id != first && it.node.is_some());
+    begin_load(&mut leader);
     fail_load(&mut leader);
     leader.update(step, |spec| {
         spec.image = "step:2".into();
@@ -324,10 +330,10 @@ fn neither_an_update_nor_its_rollback_starts_a_step_after_a_failed_load() {
     leader.run_workers();
     leader.run_workers_after(2 * HOUR_MS);
     assert!(leader.state.revisions(step).iter().any(|revision| revision.restores.is_some()));
-    assert!(!has_started(&leader, step));
+    assert!(!is_repeated(&leader));
     confirm(&mut leader);
     leader.run_workers();
-    assert!(has_started(&leader, step));
+    assert!(is_repeated(&leader));
 }
 
 #[test]
@@ -338,11 +344,11 @@ fn scheduled_runs_fail_after_a_failed_load_until_the_data_is_confirmed() {
     let job = Some(Job { schedule: Some(in_utc("0 * * * *")), ..Job::default() });
     let spec = ServiceSpec { name: "cleanup".into(), job, ..mounting("data", 1) };
     let job = leader.start(2, restarting(RestartCondition::OnFailure, spec));
-    leader.run_workers_after(HOUR_MS);
+    leader.run_workers_for(HOUR_MS, 30_000);
     assert_eq!(leader.state.runs(job)[0].state, RunState::Failed);
     assert!(!has_started(&leader, job));
     confirm(&mut leader);
-    leader.run_workers_after(HOUR_MS);
+    leader.run_workers_for(HOUR_MS, 30_000);
     assert!(has_started(&leader, job));
 }
 
