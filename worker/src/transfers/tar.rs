@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use bytes::{Bytes, BytesMut};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio_util::io::ReaderStream;
@@ -13,6 +14,8 @@ use super::output::ErrorOutput;
 use crate::runtime::{self, LogChunk, LogStream};
 
 const PART_BYTES: usize = 32 << 10;
+/// More than the two empty blocks that end an archive, with their padding to a record of 10 KiB.
+const END_BYTES: usize = 12 << 10;
 
 fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
     let mut command = Command::new("setpriv");
@@ -38,8 +41,22 @@ pub(super) fn pack(dir: &Path) -> Result<LogStream, Error> {
     let parts = ReaderStream::with_capacity(child.stdout.take().expect("it is piped"), PART_BYTES).map_err(Error::from);
     // Its errors are read meanwhile, so that it cannot block on them.
     let end = stream::once(wait(child)).filter_map(|ended| std::future::ready(ended.err().map(Err)));
-    let chunks = stream::select(parts, end).map_ok(|data| LogChunk { is_stderr: false, data });
+    let chunks = with_held_end(stream::select(parts, end).boxed()).map_ok(|data| LogChunk { is_stderr: false, data });
     Ok(chunks.map_err(|error| runtime::Error::agent(error.text)).boxed())
+}
+
+/// Passes on the last bytes only if no error follows. tar ends an archive properly even if it has left files out, and a reader
+/// behind a pipe does not see the error.
+fn with_held_end(parts: impl Stream<Item = Result<Bytes, Error>> + Unpin) -> impl Stream<Item = Result<Bytes, Error>> {
+    stream::try_unfold((parts.fuse(), BytesMut::new()), |(mut parts, mut held)| async move {
+        while let Some(part) = parts.try_next().await? {
+            held.extend_from_slice(&part);
+            if held.len() > END_BYTES {
+                return Ok(Some((held.split_to(held.len() - END_BYTES).freeze(), (parts, held))));
+            }
+        }
+        Ok((!held.is_empty()).then(|| (held.freeze(), (parts, BytesMut::new()))))
+    })
 }
 
 /// Fails unless tar ends with 0. Returns its warnings, as about an attribute that the file system has refused.
@@ -51,4 +68,21 @@ pub(super) async fn wait(mut child: Child) -> Result<String, Error> {
         errors.add(&buffer[..bytes]);
     }
     if child.wait().await?.success() { Ok(errors.text()) } else { Err(Error::permanent(errors.text())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_an_archive_without_an_error_gets_its_end() {
+        let archive = Bytes::from_iter((0..=250).cycle().take(40_960));
+        for (error, expected_bytes) in [(None, 40_960), (Some(Error::permanent("file removed")), 40_960 - END_BYTES)] {
+            let has_failed = error.is_some();
+            let parts = archive.chunks(10_240).map(|part| Ok(Bytes::copy_from_slice(part))).chain(error.map(Err));
+            let results: Vec<_> = with_held_end(stream::iter(parts)).collect().await;
+            assert_eq!(results.last().is_some_and(Result::is_err), has_failed);
+            assert_eq!(Vec::from_iter(results.into_iter().flatten().flatten()), archive[..expected_bytes]);
+        }
+    }
 }
