@@ -41,7 +41,8 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     // One thread is enough: there is one user, and the program mostly waits for the network.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    // Connections have their own thread, so that they answer pings while a slow reader blocks the output.
+    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Failure::failed(format!("cannot start: {error}")).report(),
     };
