@@ -14,6 +14,7 @@
 
 mod acl;
 mod directory;
+mod inodes;
 mod list;
 mod merge;
 mod space;

@@ -152,6 +152,16 @@ impl VolumeAccess<'_> {
         self.dir.get_or_try_init(find).await.cloned()
     }
 
+    /// Runs blocking work with the volume's directory and the subpath. Returns `None` if the volume has no directory on the node.
+    pub(super) async fn on_node<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path, &Path) -> T + Send + 'static,
+    ) -> Result<Option<T>, Error> {
+        let Some(dir) = self.dir().await? else { return Ok(None) };
+        let subpath = self.location.subpath.clone();
+        tokio::task::spawn_blocking(move || Some(work(&dir, &subpath))).await.map_err(|error| self.failed(error))
+    }
+
     pub(super) fn container(&self) -> &str {
         &self.container
     }

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
 use super::merge::{Found, Merge, Plan};
-use super::space;
+use super::{inodes, space};
 use crate::runtime::Error;
 use crate::runtime::docker::container::volume_access::{self, HEADER_BYTES, VolumeAccess};
 use crate::task::archive::{self, Entry};
@@ -128,7 +128,8 @@ impl<'a> Directory<'a> {
         let part = seed.meant_for(self.list.as_ref());
         let seed: &Seed = &part;
         let merge = Merge::of_seed(self.list.as_ref(), seed, occasion.has_writers, kept_dir(occasion.task));
-        let mut plan = merge.plan(&self.find(merge.paths_to_read()).await?);
+        let found = self.find_with_writers(&merge).await?;
+        let mut plan = merge.plan(&found);
         self.bring_back_kept(seed, &mut plan).await?;
         let mut next = self.list.clone().unwrap_or_default().after(seed, &plan.outcome);
         next.prepare(&mut plan.written);
@@ -170,7 +171,7 @@ impl<'a> Directory<'a> {
         self.access.write(vec![undo, self.list_entry(&begun)?]).await?;
 
         info!(task_id = %occasion.task, volume = self.access.volume(), files = plan.written.len(), "merging sent files");
-        self.execute(plan, occasion.task).await?;
+        self.execute(plan, &found, occasion.task).await?;
         open.borrowers.push(occasion.task);
         next.open = occasion.is_loan.then_some(open);
         self.write_list(&next).await
@@ -209,7 +210,7 @@ impl<'a> Directory<'a> {
         Ok(())
     }
 
-    async fn execute(&self, plan: Plan, task: TaskId) -> Result<(), Error> {
+    async fn execute(&self, plan: Plan, found: &Found, task: TaskId) -> Result<(), Error> {
         let volume = self.access.volume();
         for path in &plan.conflicts {
             match plan.outcome.kept.get(path) {
@@ -227,7 +228,40 @@ impl<'a> Directory<'a> {
             self.access.write([vec![parent], plan.set_aside].concat()).await?;
         }
         self.access.delete(plan.outcome.deleted).await?;
-        if plan.written.is_empty() { Ok(()) } else { self.access.write(plan.written).await }
+        let mut written = Vec::new();
+        for entry in plan.written {
+            if self.change_in_place(&entry, found).await? {
+                continue;
+            }
+            if found.being_written.contains(&entry.path) {
+                warn!(task_id = %task, volume, path = %entry.path.display(), "a file that is open for writing stays as it is");
+            } else {
+                written.push(entry);
+            }
+        }
+        if written.is_empty() { Ok(()) } else { self.access.write(written).await }
+    }
+
+    /// Gives a file that has the entry's content its owner and mode. Returns `false` if the entry must be written.
+    async fn change_in_place(&self, entry: &Entry, found: &Found) -> Result<bool, Error> {
+        let Some(present) = found.entries.get(&entry.path) else { return Ok(false) };
+        if !entry.header.entry_type().is_file() || present.data != entry.data {
+            return Ok(false);
+        }
+        let (path, from, to) = (entry.path.clone(), Access::of(present), Access::of(entry));
+        let change = move |dir: &Path, subpath: &Path| inodes::set_access(dir, &subpath.join(path), from, to).is_ok();
+        Ok(self.access.on_node(change).await? == Some(true))
+    }
+
+    /// Reads what a merge must know if it is executed now.
+    async fn find_with_writers(&self, merge: &Merge<'_>) -> Result<Found, Error> {
+        let mut found = self.find(merge.paths_to_read()).await?;
+        if merge.has_writers && !found.entries.is_empty() {
+            let paths: Vec<PathBuf> = found.entries.keys().cloned().collect();
+            let search = move |dir: &Path, subpath: &Path| inodes::being_written(dir, subpath, &paths);
+            found.being_written = self.access.on_node(search).await?.unwrap_or_default();
+        }
+        Ok(found)
     }
 
     /// Puts back what an open merge has replaced, and deletes what it has added. Changes since then are set aside.
@@ -240,7 +274,7 @@ impl<'a> Directory<'a> {
         let mut wanted = volume_access::parse(&archive.data, Path::new(""), true).entries;
         wanted.sort_by(|a, b| a.path.cmp(&b.path));
         let mut written = open.written.clone();
-        // A file that only gets another mode is written again, so an interruption may have cut it short.
+        // A file that only gets another mode may be written again, so an interruption may have cut it short.
         if open.borrowers.is_empty() {
             let saved = nodes_of(&wanted);
             written
@@ -258,7 +292,8 @@ impl<'a> Directory<'a> {
             former_owner: None,
         };
         info!(task_id = %task, volume = self.access.volume(), "undoing a merge of sent files");
-        self.execute(merge.plan(&self.find(merge.paths_to_read()).await?), task).await?;
+        let found = self.find_with_writers(&merge).await?;
+        self.execute(merge.plan(&found), &found, task).await?;
         self.write_list(open.previous.as_deref().unwrap_or(&List::default())).await
     }
 

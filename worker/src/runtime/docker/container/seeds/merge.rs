@@ -6,6 +6,7 @@
 //! | another owner or mode | present | it gets them, unless they may only be those of a fresh checkout |
 //! | new, or other content or type | missing, or as it was sent | it is written |
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
+//! | new, or other content or type | open for writing | none: the next merge tries again |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -27,6 +28,8 @@ pub(super) struct Found {
     pub entries: BTreeMap<PathBuf, Entry>,
     /// The paths whose content is not all in `entries`, so that it cannot be set aside.
     pub incomplete: BTreeSet<PathBuf>,
+    /// The files that a program has open for writing. They are neither replaced nor deleted.
+    pub being_written: BTreeSet<PathBuf>,
 }
 
 impl Found {
@@ -49,7 +52,7 @@ pub(super) struct Merge<'a> {
     pub task_user: Option<u64>,
     /// The paths to delete, unless they are wanted.
     pub unwanted: BTreeSet<PathBuf>,
-    /// Whether a program may have files open. A file that only gets another mode is written again, which would lose its writes.
+    /// Whether a program may have files open. A file that only gets another mode may be written again, which would lose its writes.
     pub has_writers: bool,
     /// The directory for the program's versions.
     pub kept_dir: PathBuf,
@@ -170,7 +173,7 @@ impl<'a> Merge<'a> {
     fn pass_owner(&self, path: &Path, found: &Found, plan: &mut Plan) {
         let (Some(present), Some(root)) = (found.entries.get(path), self.wanted.first()) else { return };
         let now = Access::of(present);
-        // The file is written again, and a running program would go on writing the earlier one.
+        // The file may be written again, and a running program would go on writing the earlier one.
         let is_safe = is_dir(present) || !(self.has_writers || found.incomplete.contains(path));
         if is_safe && self.former_owner == Some(now.owner) {
             plan.replaced.push(present.clone());
@@ -272,7 +275,9 @@ impl<'a> Merge<'a> {
 
     /// Keeps the program's version of a path, if it has one. Returns `false` if that is not possible.
     fn set_aside(&self, path: &Path, found: &Found, plan: &mut Plan) -> bool {
-        let is_complete = !found.incomplete.contains(path);
+        // A copy of an open file would lack the writes that follow.
+        let is_complete =
+            !found.incomplete.contains(path) && !found.being_written.iter().any(|it| it.starts_with(path));
         let is_as_sent =
             |entry: &Entry| self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)));
         if is_complete && found.tree(path).all(is_as_sent) {

@@ -108,6 +108,17 @@ fn what_cannot_be_set_aside_is_not_replaced() {
 }
 
 #[test]
+fn a_file_that_is_open_for_writing_only_gets_another_mode() {
+    let mut found = found("d/ d/a=1");
+    found.being_written.insert("d/a".into());
+    for (files, expected) in [("d/ d/a=2", ""), ("d=2", ""), ("d/ d/a=1*", "d/a=1:755")] {
+        let plan = plan(&filled("d/ d/a=1"), &seed(files), &found);
+        assert_eq!(text(&plan), expected, "{files}");
+        assert_eq!(plan.outcome.skipped.len(), usize::from(expected.is_empty()), "{files}");
+    }
+}
+
+#[test]
 fn only_a_rollback_deletes_and_only_what_was_added() {
     let second = seed("a=2 b=1 c=1");
     let first = filled("a=1");
