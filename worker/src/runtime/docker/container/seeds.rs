@@ -3,6 +3,7 @@
 //! | moment | effect |
 //! | --- | --- |
 //! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file, or if the disk is full |
+//! | a task that runs once is created next to a service that merges for itself | the same |
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
@@ -86,6 +87,11 @@ fn owner_of_step(service: &str) -> Option<&str> {
     service.rsplit_once("-pre-start-").filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(owner, _)| owner)
 }
 
+fn runs_once(request: &StartRequest) -> bool {
+    let spec = &request.spec;
+    request.is_job || (spec.restart.condition == RestartCondition::No && !spec.is_evidently_server())
+}
+
 /// Returns the other tasks of this node that have the volume, and have not ended.
 async fn other_users(runtime: &DockerRuntime, volume: &str, own: TaskId) -> Result<Vec<User>, Error> {
     let mut users = Vec::new();
@@ -113,36 +119,55 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
     };
     for target in targets(request) {
         let users = other_users(runtime, &target.location.volume, own.task).await?;
-        let Some(predecessor) = users.iter().find(|user| user.is_started && is_predecessor(&user.meta)) else {
+        let started = || users.iter().filter(|user| user.is_started);
+        let predecessor = started().find(|user| is_predecessor(&user.meta));
+        let lenders: Vec<&User> =
+            started().filter(|user| runs_once(request) && user.can_write && user.meta.service != own.service).collect();
+        if predecessor.is_none() && lenders.is_empty() {
             continue;
-        };
+        }
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let conflicts = async { Directory::read(&opened.access).await?.preview(&seed).await }.await;
-        let conflicts = opened.close(conflicts).await?;
-        if let Some(first) = conflicts.first() {
-            let task = format!("{}.{}", predecessor.meta.service, predecessor.meta.slot);
+        let previewed = preview(&opened.access, &seed, predecessor, &lenders).await;
+        if let Some((writer, conflicts)) = opened.close(previewed).await?
+            && let Some(first) = conflicts.first()
+        {
+            let task = format!("{}.{}", writer.service, writer.slot);
+            let retry = match predecessor {
+                Some(_) => format!("`goatctl service resume {}` continues the update", writer.service),
+                None => "repeat the `apply`".to_owned(),
+            };
             let path = format!("{}/{}", target.file.target, first.display());
             let fetch = fetch_command(&task, &path);
             let path = shell_path(&path);
             let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
             return Err(target.failed(format_args!(
                 "{} has changed in the project and in the task{more}; get the task's version with \
-                 `{fetch}`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then \
-                 `goatctl service resume {}` continues the update",
-                first.display(),
-                predecessor.meta.service
+                 `{fetch}`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then {retry}",
+                first.display()
             )));
         }
     }
     Ok(())
 }
 
+/// Returns the running task whose update a conflict would stop, and the conflicts.
+async fn preview(
+    access: &VolumeAccess<'_>,
+    seed: &Seed,
+    predecessor: Option<&User>,
+    lenders: &[&User],
+) -> Result<Option<(TaskMeta, Vec<PathBuf>)>, Error> {
+    let directory = Directory::read(access).await?;
+    let lender = lenders.iter().copied().find(|user| directory.is_merged_by(&user.meta.service));
+    let Some(writer) = predecessor.or(lender) else { return Ok(None) };
+    Ok(Some((writer.meta.clone(), directory.preview(seed).await?)))
+}
+
 /// Merges the files that the task's slot has not had before.
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
-    let spec = &request.spec;
-    let runs_once = request.is_job || (spec.restart.condition == RestartCondition::No && !spec.is_evidently_server());
+    let runs_once = runs_once(request);
     if runs_once && let Some(first) = targets.first() {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
         let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
