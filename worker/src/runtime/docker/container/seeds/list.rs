@@ -18,7 +18,7 @@ use flate2::read::GzDecoder;
 use goat_core::model::file::{
     ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, RETURN_LABEL, SENT_FILES_LIST,
 };
-use goat_core::model::{ServiceFile, TaskId};
+use goat_core::model::{ClusterId, ServiceFile, TaskId};
 use goat_proto::images::Hash;
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
@@ -131,6 +131,13 @@ impl Revision {
     }
 }
 
+/// The spec that brings files. Its version orders it among those of all services of one cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub cluster: Option<ClusterId>,
+    pub spec_version: u64,
+}
+
 /// The files that a task brings.
 #[derive(Debug, Clone)]
 pub(super) struct Seed {
@@ -142,6 +149,7 @@ pub(super) struct Seed {
     /// Whether an update brings them in place of other files. They may equal earlier ones, and still take nothing back.
     pub is_update: bool,
     pub revision: Revision,
+    pub origin: Origin,
     pub service: String,
     /// The service's name and the task's slot.
     pub slot: String,
@@ -191,6 +199,7 @@ impl Seed {
             intent,
             is_first_fill,
             is_update: request.updated_archives.contains(&file.target),
+            origin: Origin { cluster: request.cluster, spec_version: request.meta.spec_version },
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
             service_id: request.meta.service_id.to_string(),
@@ -299,6 +308,9 @@ pub(super) struct Prepared {
 pub(super) struct List {
     pub sent: Nodes,
     pub revision: Revision,
+    /// The spec that has brought the contents of `revision`.
+    #[serde(default)]
+    origin: Origin,
     /// The files with which each slot has last started.
     slots: BTreeMap<String, Slot>,
     /// The oldest first.
@@ -360,6 +372,30 @@ impl List {
         // An agent of format 13 has recorded no slots.
         let mut revisions = self.history.iter().map(|merge| &merge.from).chain([&self.revision]);
         seed.intent == Intent::Contents && revisions.any(|revision| revision.name.is_none() && seed.is(revision))
+    }
+
+    /// Whether another service has brought later versions of the seed's files. After a restore, the slots do not show that.
+    pub(super) fn supersedes(&self, seed: &Seed) -> bool {
+        let is_earlier =
+            seed.origin.cluster == self.origin.cluster && seed.origin.spec_version < self.origin.spec_version;
+        if !is_earlier || seed.is_update || seed.is_first_fill || self.open.is_some() {
+            return false;
+        }
+        // A rollback has an earlier spec, too, and a restored history may lack its files.
+        let has_had_later = self.slots_of(&seed.service).any(|slot| slot.revision.digest == self.revision.digest);
+        if has_had_later || self.return_point(seed).is_some() {
+            return false;
+        }
+        // The services of one `apply` may bring different parts, in any order, but those agree.
+        let listed = |entry: &Entry| self.sent.get(&entry.path).filter(|node| !node.is_retired);
+        seed.entries.iter().any(|entry| listed(entry).is_some_and(|node| !node.has_content_of(&Node::of(entry))))
+    }
+
+    /// Records that the seed's slot starts with its files.
+    pub(super) fn with_slot(mut self, seed: &Seed) -> Self {
+        let slot = Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() };
+        self.slots.insert(seed.slot.clone(), slot);
+        self
     }
 
     fn slots_of(&self, service: &str) -> impl Iterator<Item = &Slot> {
@@ -443,8 +479,9 @@ impl List {
             });
             next.history.drain(..next.history.len().saturating_sub(MAX_HISTORY));
         }
-        next.slots
-            .insert(seed.slot.clone(), Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() });
-        next
+        if self.revision.digest != seed.revision.digest {
+            next.origin = seed.origin;
+        }
+        next.with_slot(seed)
     }
 }

@@ -158,6 +158,22 @@ fn a_further_replica_of_an_earlier_revision_merges_nothing() {
 }
 
 #[test]
+fn after_a_restore_only_a_rollback_brings_earlier_files() {
+    let of = |service: &str, files: &str, spec_version: u64| {
+        let mut seed = Seed { service: service.into(), slot: format!("{service}.1"), ..seed(files) };
+        seed.origin.spec_version = spec_version;
+        seed
+    };
+    let merged = [of("web", "a=1", 10), of("admin", "a=1", 11), of("web", "a=3", 30)];
+    let list = merged.iter().fold(List::default(), |list, seed| list.after(seed, &Outcome::default()));
+    assert!(list.supersedes(&of("admin", "a=2", 21)));
+    assert!(!list.supersedes(&of("web", "a=2", 20)), "a rollback");
+    assert!(!list.supersedes(&of("admin", "a=4", 40)), "an update at 0 replicas");
+    assert!(!list.supersedes(&of("admin", "a=3 b=1", 29)), "another part");
+    assert!(list.with_slot(&of("admin", "a=2", 21)).is_restart(&of("admin", "a=2", 50)));
+}
+
+#[test]
 fn a_list_of_format_13_is_read_and_stays_readable() {
     let hashes = serde_json::json!({ "d/a": Hash::of(b"1").to_string() });
     let list = List::parse(hashes.to_string().as_bytes()).expect("a list");
