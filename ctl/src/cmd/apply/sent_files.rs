@@ -351,7 +351,7 @@ impl SentFiles {
                 directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))
             {
                 print_stderr(&format!(
-                    "warning: {service} has not received {target}/{}, since its own version there cannot be set aside; move it away",
+                    "warning: {service} has not received {target}/{}, since its own version there is open for writing or cannot be set aside; move it away",
                     path.display()
                 ));
             }
