@@ -40,7 +40,6 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => error.exit(),
     };
-    // One thread is enough: there is one user, and the program mostly waits for the network.
     // Connections have their own thread, so that they answer pings while a slow reader blocks the output.
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
