@@ -267,12 +267,14 @@ fn absent_node<'a>(state: &'a State, row: &Transfer) -> Option<&'a Node> {
     row.nodes().filter_map(|id| state.node(id)).find(|node| node.state != NodeState::Ready)
 }
 
-/// Returns the job, or the service that runs once, that a transfer waits for, as text.
+/// Returns the job, the update, or the service that runs once, that a transfer waits for, as text.
 fn unfinished_work(state: &State, row: &Transfer) -> Option<String> {
     if let Some((_, job)) = disturbed_specs(state, row).find(|(_, spec)| spec.job.is_some()) {
         return Some(format!("the job {}, which must not be interrupted", job.name));
     }
-    one_off_service(state, row).map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name))
+    one_off_service(state, row)
+        .map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name))
+        .or_else(|| turns::monitored_change(state, row))
 }
 
 /// Like [`blocker`], but also names the task that is being prepared or stopped.
@@ -532,7 +534,7 @@ fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
     })
 }
 
-/// Returns the next change that time alone causes: a scheduled backup, or the end of the wait for a lost node.
+/// Returns the next change that time alone causes: a scheduled backup, or the end of a wait.
 pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<TransferChange> {
     // Only a transfer that stops nothing yet waits for a lost node.
     let is_overdue = |node: &&Node| node.lost_since_ms().is_some_and(|since_ms| since_ms + NODE_WAIT_MS <= now_ms);
@@ -546,6 +548,10 @@ pub fn plan_timed(state: &State, now_ms: u64, new_id: TransferId) -> Option<Tran
         {
             let error = format!("{} has not completed within {}", spec.name, text::rough_duration(ONE_OFF_WAIT_MS));
             return Some(TransferChange::Fail { id: row.id, phase: row.phase, error });
+        }
+        // This wait ends by the replicated clock, which only a command advances.
+        if row.started_at_ms + turns::UPDATE_WAIT_MS <= now_ms && turns::monitored_change(state, row).is_some() {
+            return Some(TransferChange::Report { id: row.id, phase: row.phase, progress: row.progress.clone() });
         }
     }
     // Schedules leave room for the transfers of users, and wait until the workers have reported after a restore.

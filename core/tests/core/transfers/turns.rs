@@ -5,7 +5,7 @@ use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retent
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, plan_report, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, plan_report, plan_timed, transfers_of};
 
 use super::backups::store;
 use super::loads::{begin_load, start_step};
@@ -111,4 +111,38 @@ fn a_backup_that_waits_for_a_step_lets_others_use_a_store_that_exists() {
         assert_eq!(ordered, if has_store { vec![SECOND, later] } else { vec![SECOND] });
         assert_eq!(next_step_of_second(&leader), None);
     }
+}
+
+/// Returns a cluster in which a backup with a pause has begun just after the new task of an update.
+fn with_pause_during_update(monitor_ms: u64) -> Leader {
+    let mut leader = running(with_logs());
+    leader.done(crate::files::create("password", 9));
+    leader.update(DB, |spec| {
+        spec.image = "app:2".into();
+        spec.update.monitor_ms = monitor_ms;
+    });
+    leader.run_workers();
+    start_backup(&mut leader, SECOND, "data", BackupMethod::Pause, "/srv/a");
+    leader
+}
+
+#[test]
+fn a_pause_waits_for_the_monitor_time_of_an_update() {
+    let mut leader = with_pause_during_update(12_000);
+    leader.run_workers_after(11_000);
+    assert_eq!(next_step_of_second(&leader), None);
+    leader.run_workers_after(2_000);
+    assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
+}
+
+#[test]
+fn a_long_update_delays_a_pause_by_half_an_hour_at_most() {
+    let mut leader = with_pause_during_update(3_600_000);
+    let timed = |leader: &Leader| plan_timed(&leader.state, leader.now_ms, TransferId::from_bits(9));
+    assert_eq!(timed(&leader), None);
+    leader.advance_clock(1_800_000);
+    let change = timed(&leader).expect("the wait is over");
+    leader.done(Action::ChangeTransfers(change));
+    assert_eq!(timed(&leader), None);
+    assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
 }
