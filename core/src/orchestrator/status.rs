@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::drain::is_misplaced;
 use super::handover;
-use super::restart::{is_finished, is_first_conflict_on_node, was_stopped_by_user};
+use super::restart::{RestartDecision, decide_restart, is_finished, is_first_conflict_on_node, was_stopped_by_user};
 use super::run_slots::{SlotResult, is_of_active_run, slot_result};
 use super::selection::{Selection, SlotDemand, demand};
 use crate::model::{Desired, Mode, Run, Task, TaskId, TaskState, Version};
@@ -223,7 +223,9 @@ fn is_failure(state: &State, service: &Service, task: &Task) -> bool {
     match task.state {
         TaskState::Failed | TaskState::Rejected => !is_first_conflict_on_node(state, task),
         TaskState::Complete => {
-            task.desired == Desired::Running && service.spec.job.is_none() && !is_finished(service, task)
+            // A task of an earlier spec is followed by another because of the update, which is no failure.
+            let is_restarted = decide_restart(&service.spec.restart, task, 0) != RestartDecision::Leave;
+            task.desired == Desired::Running && service.spec.job.is_none() && is_restarted
         }
         _ => false,
     }

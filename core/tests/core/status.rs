@@ -121,3 +121,16 @@ fn surplus_and_outdated_tasks_are_waited_for() {
     leader.update(WEB, |web| web.image = "web:2".into());
     assert_eq!(convergence(&leader), InProgress);
 }
+
+#[test]
+fn a_step_that_has_completed_with_earlier_specs_has_not_failed() {
+    let mut leader = running(1, |web| web.restart.condition = RestartCondition::No);
+    for number in 2..5 {
+        end_newest(&mut leader, TaskState::Complete);
+        leader.update(WEB, |web| web.image = format!("step:{number}"));
+        leader.settle();
+        assert_eq!(status(&leader, 0).last_failed, None);
+        assert_eq!(convergence(&leader), InProgress);
+        leader.run_workers();
+    }
+}
