@@ -89,7 +89,7 @@ impl<'a> Directory<'a> {
     pub(super) async fn preview(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
         let Some(list) = &self.list else { return Ok(Vec::new()) };
         // A rollback must not be refused.
-        if list.open.is_some() || list.is_restart(seed) || list.supersedes(seed) || list.taken_back(seed).is_some() {
+        if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
             return Ok(Vec::new());
         }
         let seed = seed.meant_for(Some(list));
@@ -120,9 +120,6 @@ impl<'a> Directory<'a> {
     pub(super) async fn merge(&self, seed: &Seed, occasion: Occasion) -> Result<(), Error> {
         if self.list.as_ref().is_some_and(|list| list.is_restart(seed)) {
             return Ok(());
-        }
-        if let Some(list) = self.list.as_ref().filter(|list| list.supersedes(seed)) {
-            return self.write_list(&list.clone().with_slot(seed)).await;
         }
         if self.list.is_none() && self.is_empty().await? {
             return self.fill_empty(seed).await;

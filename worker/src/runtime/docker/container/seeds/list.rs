@@ -148,6 +148,8 @@ pub(super) struct Seed {
     pub is_first_fill: bool,
     /// Whether an update brings them in place of other files. They may equal earlier ones, and still take nothing back.
     pub is_update: bool,
+    /// Whether they are only the paths that a volume with later files has never received.
+    pub is_supplement: bool,
     pub revision: Revision,
     pub origin: Origin,
     pub service: String,
@@ -199,6 +201,7 @@ impl Seed {
             intent,
             is_first_fill,
             is_update: request.updated_archives.contains(&file.target),
+            is_supplement: false,
             origin: Origin { cluster: request.cluster, spec_version: request.meta.spec_version },
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
@@ -218,6 +221,11 @@ impl Seed {
 
     /// Returns the part that is meant for a volume. A first fill adds nothing to one that has got other data since.
     pub(super) fn meant_for(&self, list: Option<&List>) -> Cow<'_, Self> {
+        if let Some(list) = list.filter(|list| list.supersedes(self)) {
+            let mut part = Self { is_supplement: true, intent: Intent::Contents, ..self.clone() };
+            part.entries.retain(|entry| entry.path.as_os_str().is_empty() || !list.sent.contains_key(&entry.path));
+            return Cow::Owned(part);
+        }
         let Some(list) = list.filter(|_| self.is_first_fill) else { return Cow::Borrowed(self) };
         let differs = |entry: &Entry| list.sent.get(&entry.path).is_some_and(|it| !it.has_content_of(&Node::of(entry)));
         // Another task has begun this fill, or has brought another part of it.
@@ -451,6 +459,15 @@ impl List {
 
     /// Returns the list after a merge of the seed.
     pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
+        if seed.is_supplement {
+            let mut next = self.clone().with_slot(seed);
+            next.kept.extend(outcome.kept.clone());
+            for (path, node) in nodes_of(&seed.entries).into_iter().filter(|(path, _)| !outcome.skipped.contains(path))
+            {
+                next.sent.entry(path).or_insert(Node { is_retired: true, ..node });
+            }
+            return next;
+        }
         let mut next =
             Self { revision: seed.revision.clone(), open: None, is_first_fill: seed.is_first_fill, ..self.clone() };
         if self.revision != seed.revision {

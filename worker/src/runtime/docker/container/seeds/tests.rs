@@ -174,6 +174,20 @@ fn after_a_restore_only_a_rollback_brings_earlier_files() {
 }
 
 #[test]
+fn an_earlier_revision_still_brings_the_files_that_the_volume_has_never_had() {
+    let earlier = Seed { service: "admin".into(), slot: "admin.1".into(), ..seed("a=2 b=1") };
+    let mut later = seed("a=3");
+    later.origin.spec_version = earlier.origin.spec_version + 1;
+    let list = List::default().after(&later, &Outcome::default());
+    let part = earlier.meant_for(Some(&list));
+    let plan = plan(&list, &part, &found("a=3"));
+    assert_eq!(text(&plan), "b=1:644");
+    let next = list.after(&part, &plan.outcome);
+    assert_eq!(next.revision, later.revision);
+    assert!(next.is_restart(&earlier) && next.sent.contains_key(Path::new("b")));
+}
+
+#[test]
 fn a_list_of_format_13_is_read_and_stays_readable() {
     let hashes = serde_json::json!({ "d/a": Hash::of(b"1").to_string() });
     let list = List::parse(hashes.to_string().as_bytes()).expect("a list");
