@@ -73,3 +73,17 @@ def test_an_empty_directory_keeps_the_owner_that_a_step_gives_it(project: Projec
     project.define(web=service("./data:/data", pre_start=[step("chown 472 /data; chmod 770 /data")]))
     project.apply()
     assert project.inside("web", "stat -c %u:%a /data; ls -A /data") == "472:770"
+
+
+def test_a_conflict_stops_a_migration_before_it_replaces_a_file(project: Project) -> None:
+    web = service("./src:/src", depends_on={"migrate": {"condition": "service_completed_successfully"}})
+    project.define(web=web, migrate=service("./src:/src", script="echo ran >>/src/runs", restart="no"))
+    project.write("src/orders", "1")
+    project.apply()
+    project.inside("web", "echo own >>/src/orders; ln /src/orders /src/link")
+    project.write("src/orders", "2")
+    expect(project.refusal(), "orders has changed in the project and in the task", "repeat the `apply`")
+    assert project.inside("web", "cd /src; stat -c %h orders; cat orders runs").split() == ["2", "1own", "ran"]
+    project.inside("web", "rm /src/orders")
+    project.apply()
+    assert project.inside("web", "cat /src/runs /src/orders").split() == ["ran", "ran", "2"]

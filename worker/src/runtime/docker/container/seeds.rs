@@ -3,7 +3,7 @@
 //! | moment | effect |
 //! | --- | --- |
 //! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file, or if the disk is full |
-//! | a task that runs once is created next to a service that merges for itself | the same |
+//! | a task that runs once, but in no job, is created next to a service that merges for itself | the same |
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
@@ -117,12 +117,14 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             other.service == own.service && other.slot == own.slot && other.spec_version != own.spec_version;
         is_replaced || owner_of_step(&own.service) == Some(&other.service)
     };
+    // A job may run on a schedule, so that nobody would see its refusal.
+    let is_migration = runs_once(request) && !request.is_job;
     for target in targets(request) {
         let users = other_users(runtime, &target.location.volume, own.task).await?;
         let started = || users.iter().filter(|user| user.is_started);
         let predecessor = started().find(|user| is_predecessor(&user.meta));
         let lenders: Vec<&User> =
-            started().filter(|user| runs_once(request) && user.can_write && user.meta.service != own.service).collect();
+            started().filter(|user| is_migration && user.can_write && user.meta.service != own.service).collect();
         if predecessor.is_none() && lenders.is_empty() {
             continue;
         }
