@@ -1,5 +1,6 @@
 //! Lets the transfers of different volumes take turns if they need the same tasks. One would stop or pause the task in which
-//! another runs its command, or cancel the other's successor. A pause also takes turns with updates.
+//! another runs its command, or cancel the other's successor. Two commands may use the same temporary file.
+//! A pause also takes turns with updates.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +52,7 @@ pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> 
 fn is_in_the_way(state: &State, other: &Transfer, row: &Transfer) -> bool {
     let has_tasks = matches!(other.phase, TransferPhase::Stopping | TransferPhase::Copying);
     let shares_node = other.nodes().any(|node| row.nodes().any(|own| own == node));
-    if !has_tasks || !shares_node || (command_service(other).is_some() && command_service(row).is_some()) {
+    if !has_tasks || !shares_node {
         return false;
     }
     !services_of(state, other).is_disjoint(&services_of(state, row))

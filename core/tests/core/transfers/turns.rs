@@ -53,8 +53,7 @@ fn a_transfer_waits_for_another_one_that_has_its_tasks() {
     for first in &methods {
         for second in &methods {
             let mut leader = with_backups(first.clone(), second.clone(), "/srv/b");
-            let are_dumps = *first == dump() && *second == dump();
-            assert_eq!(next_step_of_second(&leader).is_some(), are_dumps, "{second:?} during {first:?}");
+            assert_eq!(next_step_of_second(&leader), None, "{second:?} during {first:?}");
             report(&mut leader, Ok(()));
             leader.run_workers();
             assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
@@ -90,7 +89,9 @@ fn an_update_waits_for_a_load_beyond_its_deadline() {
 #[test]
 fn backups_to_two_spellings_of_one_store_take_turns() {
     for spelling in ["/srv/a/", "/srv//a", "/srv/./a"] {
-        assert_eq!(next_step_of_second(&with_backups(dump(), dump(), spelling)), None, "{spelling}");
+        let leader = with_backups(dump(), dump(), spelling);
+        assert!(transfers_of(&leader.state, SOURCE).all(|row| row.id != SECOND), "{spelling}");
+        assert_eq!(next_step_of_second(&leader), None, "{spelling}");
     }
 }
 
