@@ -426,6 +426,17 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
     })
 }
 
+/// Like [`plan_report`], but first lets tasks finish their start. That needs the leader's time, since the replicated clock may stand still.
+pub fn plan_report_at(state: &State, node: NodeId, report: &TransferReport, now_ms: u64) -> Option<TransferChange> {
+    let change = plan_report(state, node, report)?;
+    if matches!(change, TransferChange::Complete { .. })
+        && turns::interrupts_start(state, state.transfer(report.id)?, now_ms)
+    {
+        return plan_report(state, node, &TransferReport { result: None, ..report.clone() });
+    }
+    Some(change)
+}
+
 /// Returns the change that follows from a node's report; `None` if it has no news, or must wait.
 pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Option<TransferChange> {
     let TransferReport { id, phase, progress, result } = report.clone();

@@ -7,23 +7,61 @@ use std::collections::BTreeSet;
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
 use crate::model::volume::may_be_named;
-use crate::model::{Cause, ServiceId};
+use crate::model::{Cause, NodeState, ServiceId, Task};
 use crate::state::State;
 
 /// Time from its start for which a backup with a pause waits for updates.
 pub(super) const UPDATE_WAIT_MS: u64 = 1_800_000;
+/// Time that a task gets to become ready before a transfer stops it.
+const START_WAIT_MS: u64 = 30_000;
+/// Time that a running task without a health check gets to install its signal handlers.
+const HANDLER_WAIT_MS: u64 = 3_000;
 
 /// Returns the transfer or the task that a prepared transfer must wait for, as text.
 pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     if let Some(other) = state.active_transfers().find(|other| is_in_the_way(state, other, row)) {
         return Some(other.title());
     }
-    // Only a command needs a running task.
+    // Only a command needs a running task. A stop has the bounded wait of `interrupts_start`.
     command_service(row)?;
     // The transfer before it has ended, and its successors are still starting.
     let mut tasks = state.tasks_mounting(&row.volumes);
     let starting = tasks.find(|task| task.cause == Cause::Transfer && task.is_wanted() && !task.is_ready())?;
     Some(format!("{}.{} to start", state.spec_of(starting)?.name, starting.slot))
+}
+
+/// Whether a transfer would stop a task that is still starting. PID 1 loses a signal for which it has no handler yet, so the program
+/// would serve for its grace period, and then be killed.
+pub(super) fn interrupts_start(state: &State, row: &Transfer, now_ms: u64) -> bool {
+    let is_starting = |task: &Task| start_deadline_ms(state, row, task).is_some_and(|until_ms| now_ms < until_ms);
+    row.phase == TransferPhase::Preparing
+        && row.work.stops_tasks()
+        && state.tasks_stopped_by(row).into_iter().any(is_starting)
+}
+
+/// Returns until when a transfer leaves a task to its start (Unix ms); `None` if it has no reason to wait.
+fn start_deadline_ms(state: &State, row: &Transfer, task: &Task) -> Option<u64> {
+    let spec = state.spec_of(task)?;
+    if !task.is_wanted() || state.is_held(task) || state.node(task.node?)?.state != NodeState::Ready {
+        return None;
+    }
+    // A crash loop always has a new task, so only a first restart from before the transfer counts.
+    let is_looping = task.failures > 1 || (task.failures == 1 && task.created_at_ms > row.started_at_ms);
+    if is_looping && task.cause != Cause::Transfer {
+        return None;
+    }
+    if task.is_ready() {
+        return if spec.health.is_some() { None } else { Some(task.running_since_ms? + HANDLER_WAIT_MS) };
+    }
+    // The successor of a transfer is created before the copy, and starts after it.
+    let has_held_task = |other: &&Transfer| {
+        task.cause == Cause::Transfer
+            && other.phase != TransferPhase::Preparing
+            && other.work.stops_tasks()
+            && services_of(state, other).contains(&task.service)
+    };
+    let releases_ms = state.transfers().filter(has_held_task).map(|other| other.phase_since_ms);
+    Some(releases_ms.fold(task.created_at_ms, u64::max) + START_WAIT_MS)
 }
 
 /// Returns the update or the restart that a pause waits for, as text. A frozen task cannot fail, so it would pass its monitor time.

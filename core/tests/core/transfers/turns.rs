@@ -5,7 +5,7 @@ use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retent
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, plan_report, plan_timed, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, plan_report, plan_report_at, plan_timed, transfers_of};
 
 use super::backups::store;
 use super::loads::{begin_load, start_step};
@@ -66,6 +66,34 @@ fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
     let mut leader = with_backups(BackupMethod::Stop, dump(), "/srv/b");
     report(&mut leader, Ok(()));
     assert_eq!(next_step_of_second(&leader), None);
+}
+
+fn second_begins_after(leader: &Leader, ms: u64) -> bool {
+    let phase = TransferPhase::Preparing;
+    let prepared = TransferReport { id: SECOND, phase, progress: Default::default(), result: Some(Ok(())) };
+    matches!(
+        plan_report_at(&leader.state, SOURCE, &prepared, leader.now_ms + ms),
+        Some(TransferChange::Complete { .. })
+    )
+}
+
+#[test]
+fn a_stop_waits_half_a_minute_for_a_task_that_starts_after_a_long_copy() {
+    let mut leader = with_backups(BackupMethod::Stop, BackupMethod::Stop, "/srv/b");
+    leader.advance_clock(120_000);
+    report(&mut leader, Ok(()));
+    assert_eq!([0, 29_000, 31_000].map(|ms| second_begins_after(&leader, ms)), [false, false, true]);
+}
+
+#[test]
+fn only_a_stop_waits_for_the_signal_handlers_of_a_new_task() {
+    for method in [BackupMethod::Stop, BackupMethod::Pause, dump()] {
+        let mut leader = with_backups(BackupMethod::Stop, method.clone(), "/srv/b");
+        report(&mut leader, Ok(()));
+        leader.run_workers();
+        assert_eq!(second_begins_after(&leader, 2_000), method != BackupMethod::Stop, "{method:?}");
+        assert!(second_begins_after(&leader, 4_000), "{method:?}");
+    }
 }
 
 #[test]

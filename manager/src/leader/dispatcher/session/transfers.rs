@@ -12,7 +12,7 @@ use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::spared_volumes;
 use goat_core::volumes::transfers::{
-    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report, slots_moving,
+    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at, slots_moving,
     transfers_of,
 };
 use goat_proto::convert::WireEnum;
@@ -55,7 +55,8 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
     let node = session.entry.node;
     let reports = session.transfers.lock().clone();
     for report in &reports {
-        let change = plan_report(&group.view().read(), node, report);
+        let now_ms = group.view().now_ms();
+        let change = plan_report_at(&group.view().read(), node, report, now_ms);
         if let Some(change) = change {
             session.active.propose_until_decided(node, Action::ChangeTransfers(change)).await?;
         }
