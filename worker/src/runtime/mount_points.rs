@@ -18,15 +18,32 @@ pub(crate) fn check_has_none(volume: &str, dir: &Path) -> Result<(), String> {
     }
 }
 
-/// Returns the rest of the path of a mount point below a directory, with the escapes of fstab(5).
-fn first_below(table: &[u8], dir: &Path) -> Option<String> {
+/// Whether the agent sees a file system that is mounted at the directory itself.
+pub(crate) fn is_mount_point(dir: &Path) -> bool {
+    let Ok(dir) = dir.canonicalize() else { return false };
+    let wanted = escaped(&dir);
+    std::fs::read(TABLE).is_ok_and(|table| points(&table).any(|point| point == wanted.as_slice()))
+}
+
+fn points(table: &[u8]) -> impl Iterator<Item = &[u8]> {
+    table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(1))
+}
+
+fn escaped(dir: &Path) -> Vec<u8> {
     let escape = |byte: &u8| match byte {
         b' ' | b'\t' | b'\n' | b'\\' => format!("\\{byte:03o}").into_bytes(),
         _ => vec![*byte],
     };
-    let prefix: Vec<u8> = dir.as_os_str().as_bytes().iter().flat_map(escape).chain([b'/']).collect();
-    let mut points = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(1));
-    points.find_map(|point| point.strip_prefix(&prefix[..])).map(|rest| String::from_utf8_lossy(rest).into_owned())
+    dir.as_os_str().as_bytes().iter().flat_map(escape).collect()
+}
+
+/// Returns the rest of the path of a mount point below a directory, with the escapes of fstab(5).
+fn first_below(table: &[u8], dir: &Path) -> Option<String> {
+    let mut prefix = escaped(dir);
+    prefix.push(b'/');
+    points(table)
+        .find_map(|point| point.strip_prefix(&prefix[..]))
+        .map(|rest| String::from_utf8_lossy(rest).into_owned())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! | `goat-first-use.json` | like `goat-use.json`, for the last transfer that has filled the volume, or else for its first task |
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label, and the restore or load that has brought it back |
+//! | `goat-mounted` | none; it exists if a disk was mounted at the directory for a task, until a task finds data without one |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
 use std::collections::{BTreeSet, HashMap};
@@ -23,13 +24,14 @@ use super::DockerRuntime;
 use super::container::labels;
 use super::daemon::timeouts::{self, call_if_exists};
 use crate::persistence::durable;
-use crate::runtime::{Error, LocalVolume};
+use crate::runtime::{Error, LocalVolume, mount_points};
 use crate::task::StartRequest;
 
 const COPY_FILE: &str = "goat-copy.json";
 const FIRST_USE_FILE: &str = "goat-first-use.json";
 const INCOMPLETE_FILE: &str = "goat-incomplete";
 const LIFE_FILE: &str = "goat-life.json";
+const MOUNTED_FILE: &str = "goat-mounted";
 const USE_FILE: &str = "goat-use.json";
 /// Each former id is a tag of every backup. A load uses up two.
 const MAX_FORMER_IDS: usize = 16;
@@ -157,6 +159,27 @@ fn binds_empty_dir(options: &HashMap<String, String>) -> bool {
     is_bind && options.get("device").is_some_and(|device| has_data(Path::new(device)) == Some(false))
 }
 
+/// Records whether the directory of a volume is the mount point of a disk. Returns whether it is one, or has lost its disk, and is empty.
+fn track_disk(dir: &Path, is_mounted: bool) -> bool {
+    let mark = dir.with_file_name(MOUNTED_FILE);
+    let was_mounted = mark.exists();
+    if !is_mounted && !was_mounted {
+        return false;
+    }
+    let is_empty = has_data(dir) == Some(false);
+    if !was_mounted && let Err(error) = atomic_file::replace(&mark, b"", Durability::Machine) {
+        warn!(%error, "the disk of a volume could not be recorded on its node");
+    }
+    // The data is on Docker's disk now.
+    if !is_mounted
+        && !is_empty
+        && let Err(error) = durable::remove(&mark)
+    {
+        warn!(%error, "the record of a volume's former disk could not be deleted");
+    }
+    is_empty
+}
+
 /// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
 /// agent may not read is taken to have data: its program has protected it.
 pub(super) fn has_data(path: &Path) -> Option<bool> {
@@ -237,7 +260,9 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
         let Ok(life) = life.parse() else { continue };
         let was_marked = request.required_data.iter().any(|data| data.source == *name && data.is_marked);
         let dir_if_new = move || {
-            if binds_empty_dir(&volume.options) {
+            let is_empty_disk =
+                plain_dir(&volume).is_some_and(|dir| track_disk(dir, mount_points::is_mount_point(dir)));
+            if is_empty_disk || binds_empty_dir(&volume.options) {
                 return mount_point(&volume).map(Path::to_path_buf);
             }
             // GOAT has created it, with the life in a label.
@@ -300,5 +325,19 @@ mod tests {
         assert_eq!(["bind", "rw,rbind", "addr=server"].map(is_empty), [true, true, false]);
         std::fs::write(dir.path().join("db"), "rows").expect("written");
         assert!(!is_empty("bind"));
+    }
+
+    #[test]
+    fn a_volume_without_the_disk_at_its_directory_is_an_empty_start() {
+        let root = tempfile::tempdir().expect("a directory");
+        let dir = root.path().join("_data");
+        std::fs::create_dir(&dir).expect("created");
+        assert!(mount_points::is_mount_point(Path::new("/proc")) && !mount_points::is_mount_point(&dir));
+        for was_mounted in [false, true, false] {
+            std::fs::write(dir.join("db"), "rows").expect("written");
+            assert!(!track_disk(&dir, was_mounted));
+            std::fs::remove_file(dir.join("db")).expect("removed");
+            assert_eq!(track_disk(&dir, false), was_mounted);
+        }
     }
 }
