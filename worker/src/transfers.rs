@@ -10,6 +10,7 @@
 mod backup;
 mod commands;
 mod dump;
+mod entrypoint;
 mod error;
 mod file_search;
 mod first_fill;

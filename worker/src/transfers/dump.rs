@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use goat_proto::v1::TransferOrder;
 
+use super::entrypoint::initialized_task;
 use super::job::{Error, Job};
 use super::output::{ErrorOutput, is_redis_rejection, is_redis_unready};
 use super::spool::Spool;
@@ -25,7 +26,7 @@ const FIRST_BYTES: usize = 200;
 
 /// Writes the dump to the spool, and completes that only if the dump is whole.
 pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> Result<(), Error> {
-    let task = job.machine.command_task(order).await?;
+    let task = initialized_task(job, order).await?;
     let has_mark = job.machine.can_run_script(&task, "echo").await?;
     let mut argv = order.command.clone();
     if has_mark {

@@ -14,6 +14,7 @@ use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
 use tokio::io::AsyncWriteExt;
 
+use super::entrypoint::initialized_task;
 use super::job::{Error, Job};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
@@ -39,7 +40,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         return Err(in_doubt("the load command was interrupted"));
     }
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
-    let task = job.machine.command_task(order).await?;
+    let task = initialized_task(job, order).await?;
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
     let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {
         job.warn(&format!("the programs that use {name} could not be checked: {}", error.text));
