@@ -23,6 +23,7 @@ const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
 const HELD_BYTES: usize = FAILED_SQLITE_END.len() + END_MARK.len();
 /// The beginning of the output that is checked.
 const FIRST_BYTES: usize = 200;
+const MONGO_MAGIC: &[u8] = &[0x6d, 0xe2, 0x99, 0x81];
 
 /// Writes the dump to the spool, and completes that only if the dump is whole.
 pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> Result<(), Error> {
@@ -56,16 +57,27 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     check_beginning(&first)?;
     let end = Bytes::copy_from_slice(checked_end(&held, has_mark)?);
     decoder.add(end.clone()).await?;
-    check_unpacked(decoder)?;
+    let unpacked_first = check_unpacked(decoder)?;
+    if is_empty_mongo_archive(&unpacked_first.unwrap_or(first)) {
+        job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
+    }
     spool.append(end).await?;
     spool.complete()
 }
 
-/// Judges the content of a compressed dump like a plain one.
-fn check_unpacked(decoder: gzip::Decoder) -> Result<(), Error> {
-    let Some(ends) = decoder.finish()? else { return Ok(()) };
+/// Judges the content of a compressed dump like a plain one, and returns its beginning.
+fn check_unpacked(decoder: gzip::Decoder) -> Result<Option<Vec<u8>>, Error> {
+    let Some(ends) = decoder.finish()? else { return Ok(None) };
     check_beginning(&ends.first)?;
-    checked_end(&ends.last, false).map(|_| ())
+    checked_end(&ends.last, false)?;
+    Ok(Some(ends.first))
+}
+
+/// Whether the list of collections ends directly after the header, which is a BSON document and begins with its length.
+fn is_empty_mongo_archive(first: &[u8]) -> bool {
+    let Some(header) = first.strip_prefix(MONGO_MAGIC) else { return false };
+    let Some(length) = header.first_chunk::<4>() else { return false };
+    header.get(u32::from_le_bytes(*length) as usize..).is_some_and(|rest| rest.starts_with(&[0xff; 4]))
 }
 
 /// redis-cli prints a rejection on its standard output, and ends with 0.
@@ -155,5 +167,14 @@ mod tests {
         assert!((0..output.len()).all(|length| checked_end(&output[..length], true).is_err()));
         assert!(checked_end(END_MARK, true).is_err(), "it is empty");
         assert_eq!(checked_end(b"rows", false).ok(), Some(&b"rows"[..]));
+    }
+
+    #[test]
+    fn an_archive_of_mongodump_without_a_collection_is_noticed() {
+        let document: &[u8] = &[5, 0, 0, 0, 0];
+        let end: &[u8] = &[0xff; 4];
+        assert!(is_empty_mongo_archive(&[MONGO_MAGIC, document, end, END_MARK].concat()));
+        assert!(!is_empty_mongo_archive(&[MONGO_MAGIC, document, document, end].concat()));
+        assert!(!is_empty_mongo_archive(&[document, end].concat()));
     }
 }
