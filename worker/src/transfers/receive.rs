@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
+use crate::resources::disk::DiskSpace;
 
 /// Bytes that may be on their way.
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -156,6 +157,12 @@ impl VolumeReceiver {
                 None => Receiver::new(Tree::open(&dir)?),
             };
             let space = Tree::open(&dir)?;
+            // The first pass creates all entries at once. A later one has most of its inodes already.
+            if std::fs::read_dir(&dir)?.next().is_none()
+                && let Some(disk) = DiskSpace::measure(&dir)
+            {
+                check_inodes(disk, &entries)?;
+            }
             let pass = receiver.prepare(entries, writers)?;
             staging::check_space(&space, pass.growth_bytes)?;
             // The other side is gone only if the pass was given up.
@@ -179,6 +186,19 @@ impl VolumeReceiver {
         log_step(job.id, "pass");
         Ok(labels)
     }
+}
+
+/// Refuses entries that would leave less than 1 % of the inodes to the node's tasks.
+fn check_inodes(disk: DiskSpace, entries: &[TreeEntry]) -> Result<(), Error> {
+    let needed = entries.iter().filter(|entry| entry.same_as.is_empty()).count() as u64;
+    let reserve = disk.total_inodes / 100;
+    if disk.total_inodes == 0 || needed + reserve <= disk.free_inodes {
+        return Ok(());
+    }
+    Err(Error::permanent(format!(
+        "the target has too few inodes: {needed} and a reserve of {reserve} are needed, and {} are free; delete files, or choose another node",
+        disk.free_inodes
+    )))
 }
 
 fn write_parts(
@@ -237,4 +257,19 @@ async fn read(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_needs_an_inode_for_each_file_and_leaves_a_reserve() {
+        let mut entries = vec![TreeEntry::default(); 51];
+        entries[50].same_as = "first".into();
+        let fits = |total_inodes, free_inodes| {
+            check_inodes(DiskSpace { total_inodes, free_inodes, ..DiskSpace::default() }, &entries).is_ok()
+        };
+        assert_eq!([fits(1_000, 60), fits(1_000, 59), fits(0, 0)], [true, false, true]);
+    }
 }
