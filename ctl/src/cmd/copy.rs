@@ -7,6 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::stream;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
+use rustix::io::Errno;
 
 use super::exec::find_task;
 use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
@@ -16,6 +17,8 @@ use crate::exit::Failure;
 
 /// The length of the zeros that end a tar archive.
 const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
+
+pub(super) const SAME_NAME: &str = "this file system takes it for another name, which may differ only in case";
 
 pub async fn copy(context: &CommandContext, source: &str, destination: &str) -> Result<(), Failure> {
     match (remote(source), remote(destination)) {
@@ -46,8 +49,39 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     let request = CopyFromRequest { task: task.into(), path: path.trim_end_matches("/.").into() };
     let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
     client.download(request, TaskOperationsClient::copy_from, store).await?;
-    archive.rewind().and_then(|()| tar::Archive::new(archive).unpack(&staging)).map_err(failed(to))?;
-    move_into_place(&staging.path().join(name), to).map_err(failed(to))
+    archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
+    publish(&archive, || move_into_place(&staging.path().join(name), to)).map_err(failed(to))
+}
+
+fn unpack(archive: &File, dir: &Path) -> io::Result<()> {
+    let mut archive = tar::Archive::new(archive);
+    archive.set_overwrite(false);
+    archive.unpack(dir).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => io::Error::other(format!("{error}: {SAME_NAME}; copy the two one by one")),
+        _ => error,
+    })
+}
+
+/// Makes unpacked files durable, and then their names, since the user may delete the originals next.
+/// `archive` is on their file system, and is emptied.
+pub(super) fn publish(archive: &File, rename: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    archive.set_len(0)?;
+    sync_file_system(archive)?;
+    rename()?;
+    sync_file_system(archive)
+}
+
+/// One call for each file would take minutes, and the mode of a file may forbid opening it.
+pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::fs::syncfs(file)?;
+    #[cfg(not(target_os = "linux"))]
+    rustix::fs::sync();
+    // On macOS this also flushes the cache of the drive, which network shares refuse.
+    file.sync_all().or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::NOTSUP | Errno::NOTTY | Errno::INVAL) => Ok(()),
+        _ => Err(error),
+    })
 }
 
 /// Merges directories, and replaces files. Follows no link.

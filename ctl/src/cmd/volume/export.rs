@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, Timespec, Timestamps};
 use super::named;
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
+use crate::cmd::copy::{SAME_NAME, publish, sync_file_system};
 use crate::cmd::file::report;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
@@ -61,12 +62,13 @@ pub async fn export(
     let bytes = archive.stream_position().map_err(failed)?;
     if is_archive {
         archive.as_file().sync_all().map_err(failed)?;
-        archive.persist_noclobber(&to).map_err(|error| failed(error.error))?;
+        let file = archive.persist_noclobber(&to).map_err(|error| failed(error.error))?;
+        sync_file_system(&file).map_err(failed)?;
     } else {
         let staging = tempfile::tempdir_in(parent).map_err(failed)?;
         let files = staging.path().join("files");
         unpack(archive.reopen().map_err(failed)?, &files)
-            .and_then(|()| std::fs::rename(&files, &to))
+            .and_then(|()| publish(archive.as_file(), || std::fs::rename(&files, &to)))
             .map_err(failed)?;
     }
     report(
@@ -194,6 +196,15 @@ fn check_name(entry: &mut tar::Entry<'_, File>) -> io::Result<()> {
     Ok(())
 }
 
+/// Refuses a name that an earlier entry has taken. The crate would replace a file, and merge two directories.
+fn check_is_free(dir: &Path, name: &Path) -> io::Result<()> {
+    let inner: PathBuf = name.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+    if inner.file_name().is_some() && dir.join(&inner).symlink_metadata().is_ok() {
+        return Err(io::Error::other(format!("{inner:?}: {SAME_NAME}; export to a file that ends with .tar")));
+    }
+    Ok(())
+}
+
 /// Returns the path of one end of a hard link, and creates its parents, none of which may be a link. The crate would follow
 /// the last part too, and fail on a symbolic link that leads nowhere or outside.
 fn prepare_path(dir: &Path, name: &Path) -> io::Result<PathBuf> {
@@ -219,6 +230,7 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
     for entry in archive.entries()? {
         let mut entry = entry?;
         check_name(&mut entry)?;
+        check_is_free(dir, &entry.path()?)?;
         let kind = entry.header().entry_type();
         if kind.is_dir() {
             directories.push(entry);
@@ -255,6 +267,23 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_entry_does_not_replace_an_earlier_one() {
+        let mut builder = tar::Builder::new(tempfile::tempfile().expect("created"));
+        for content in [b"1", b"2"] {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(1);
+            header.set_uid(0);
+            header.set_gid(0);
+            builder.append_data(&mut header, "img", &content[..]).expect("added");
+        }
+        let mut archive = builder.into_inner().expect("finished");
+        archive.rewind().expect("rewound");
+        let dir = tempfile::tempdir().expect("created");
+        let error = unpack(archive, &dir.path().join("files")).expect_err("the name is taken");
+        assert!(error.to_string().contains(SAME_NAME), "{error}");
+    }
 
     #[test]
     fn no_stop_is_advised_that_deletes_files() {
