@@ -47,6 +47,7 @@ pub async fn export(
         return Err(Failure::failed(format!("{} exists already", destination.display()))
             .with_hint("name a new directory or file"));
     }
+    check_is_elsewhere(destination)?;
     check_is_original(&volume, &volume_sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
     warn_about_services(client, &volume).await?;
     if is_stdout {
@@ -76,6 +77,15 @@ pub async fn export(
         name,
         &format!("exported from {} to {} ({})", volume.node, destination.display(), format_bytes(bytes)),
     )
+}
+
+/// A complete export takes the place of an empty directory. A shell in that directory would stay in the deleted one.
+fn check_is_elsewhere(destination: &Path) -> Result<(), Failure> {
+    if destination.canonicalize().is_ok_and(|path| std::env::current_dir().is_ok_and(|current| current == path)) {
+        return Err(Failure::usage("an export cannot take the place of the current directory")
+            .with_hint("name a new directory, such as ./files"));
+    }
+    Ok(())
 }
 
 /// Returns the copy on a node, or else the one that tasks use.
@@ -267,6 +277,12 @@ fn unpack(archive: File, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_current_directory_is_not_replaced() {
+        assert!(check_is_elsewhere(Path::new(".")).is_err());
+        assert_eq!(check_is_elsewhere(Path::new("./files")), Ok(()));
+    }
 
     #[test]
     fn an_entry_does_not_replace_an_earlier_one() {
