@@ -1,10 +1,12 @@
 //! `volume import`: starts the transfer, and sends a tar archive to its node while a thread reads the files.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use goat_proto::operations::END_OF_IMPORT;
@@ -142,8 +144,14 @@ impl Source {
         match self {
             Self::Archive(input) => copy_archive(input, &mut output)?,
             Self::Directory { root, owner } => {
-                let mut packer = Packer { archive: Builder::new(&mut output), owner, first_names: HashMap::new() };
+                let mut packer = Packer {
+                    archive: Builder::new(&mut output),
+                    owner,
+                    first_names: HashMap::new(),
+                    versions: Vec::new(),
+                };
                 packer.add(&root, Path::new("."), &root.metadata().map_err(named(&root))?)?;
+                packer.check_is_unchanged()?;
                 packer.archive.finish()?;
             }
         }
@@ -227,14 +235,50 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
+/// The state in which a path was packed.
+enum Version {
+    /// Its names. Some file systems have no steady time for a directory.
+    Directory(BTreeSet<OsString>),
+    File {
+        bytes: u64,
+        modified: SystemTime,
+    },
+}
+
+fn names_in(dir: &Path) -> io::Result<BTreeSet<OsString>> {
+    dir.read_dir()?.map(|entry| Ok(entry?.file_name())).collect()
+}
+
+fn changed(path: &Path) -> io::Error {
+    io::Error::other(format!("{} has changed while it was read; stop its writer first", path.display()))
+}
+
 struct Packer<W: Write> {
     archive: Builder<W>,
     owner: Option<(u32, u32)>,
     /// The first name of each file that has several, by its device and its inode.
     first_names: HashMap<(u64, u64), PathBuf>,
+    versions: Vec<(PathBuf, Version)>,
 }
 
 impl<W: Write> Packer<W> {
+    /// The archive lacks data that has moved from a path that was not yet read to one that was.
+    fn check_is_unchanged(&self) -> io::Result<()> {
+        for (path, version) in &self.versions {
+            let is_unchanged = match version {
+                Version::Directory(names) => names_in(path).map_err(named(path))? == *names,
+                Version::File { bytes, modified } => {
+                    let found = path.metadata().map_err(named(path))?;
+                    found.len() == *bytes && found.modified()? == *modified
+                }
+            };
+            if !is_unchanged {
+                return Err(changed(path));
+            }
+        }
+        Ok(())
+    }
+
     /// Adds a file, a link, or a directory with all that it contains. Follows no link.
     fn add(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<()> {
         let mut header = Header::new_gnu();
@@ -247,13 +291,11 @@ impl<W: Write> Packer<W> {
         }
         if found.is_dir() {
             self.archive.append_data(&mut header, name, io::empty())?;
-            for entry in path.read_dir().map_err(named(path))? {
-                let entry = entry.map_err(named(path))?;
-                self.add(
-                    &entry.path(),
-                    &name.join(entry.file_name()),
-                    &entry.metadata().map_err(named(&entry.path()))?,
-                )?;
+            let names = names_in(path).map_err(named(path))?;
+            self.versions.push((path.to_owned(), Version::Directory(names.clone())));
+            for child in names {
+                let inner = path.join(&child);
+                self.add(&inner, &name.join(child), &inner.symlink_metadata().map_err(named(&inner))?)?;
             }
         } else if found.is_symlink() {
             let target = path.read_link().map_err(named(path))?;
@@ -268,11 +310,9 @@ impl<W: Write> Packer<W> {
             let mut content = File::open(path).map_err(named(path))?.take(found.len());
             self.archive.append_data(&mut header, name, &mut content).map_err(named(path))?;
             if content.limit() > 0 || content.get_ref().metadata()?.modified()? != found.modified()? {
-                return Err(io::Error::other(format!(
-                    "{} has changed while it was read; stop its writer first",
-                    path.display()
-                )));
+                return Err(changed(path));
             }
+            self.versions.push((path.to_owned(), Version::File { bytes: found.len(), modified: found.modified()? }));
             if found.nlink() > 1 {
                 self.first_names.insert((found.dev(), found.ino()), name.to_owned());
             }
@@ -299,6 +339,24 @@ impl Write for PartSender {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_change_of_what_was_already_read_fails_the_import() {
+        for name in ["old", "new"] {
+            let dir = tempfile::tempdir().expect("created");
+            std::fs::write(dir.path().join("old"), "").expect("written");
+            let mut packer = Packer {
+                archive: Builder::new(io::sink()),
+                owner: None,
+                first_names: HashMap::new(),
+                versions: Vec::new(),
+            };
+            packer.add(dir.path(), Path::new("."), &dir.path().metadata().expect("found")).expect("packed");
+            packer.check_is_unchanged().expect("nothing has changed");
+            std::fs::write(dir.path().join(name), "mail").expect("written");
+            assert!(packer.check_is_unchanged().is_err_and(|error| error.to_string().contains("has changed")));
+        }
+    }
 
     #[test]
     fn the_target_of_a_link_is_imported_byte_for_byte() {
