@@ -160,6 +160,29 @@ impl Source {
     }
 }
 
+/// The type of a directory in an archive of `tar -g`. Its content lists its names.
+const LISTED_DIRECTORY: u8 = b'D';
+
+/// Refuses an incremental archive that lacks a file. GNU tar lists such a name after an `N` ("Dumpdir" in its manual).
+fn check_has_listed_files(entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+    let kind = entry.header().entry_type();
+    let mut list = Vec::new();
+    if kind.as_byte() == LISTED_DIRECTORY {
+        entry.read_to_end(&mut list)?;
+    } else if kind.is_dir() {
+        let records = entry.pax_extensions()?.into_iter().flatten().flatten();
+        for record in records.filter(|record| record.key_bytes() == b"GNU.dumpdir") {
+            list.extend_from_slice(record.value_bytes());
+        }
+    }
+    let Some(name) = list.split(|byte| *byte == 0).find_map(|line| line.strip_prefix(b"N")) else { return Ok(()) };
+    Err(io::Error::other(format!(
+        "the archive is incremental, and lacks {:?}; unpack all levels in order with `sudo tar --numeric-owner \
+         -G -xf FILE`, and import the output of `sudo tar -C DIR -c .`",
+        String::from_utf8_lossy(name)
+    )))
+}
+
 /// The place of the entries of an archive that were read so far.
 enum Layout {
     Empty,
@@ -181,8 +204,8 @@ impl Layout {
             return Ok(self);
         }
         // GNU tar names a file with holes as if it were in a directory.
-        let is_directory =
-            (kind.is_dir() || names.next().is_some()) && !first.to_string_lossy().starts_with("GNUSparseFile.");
+        let is_directory = (kind.is_dir() || kind.as_byte() == LISTED_DIRECTORY || names.next().is_some())
+            && !first.to_string_lossy().starts_with("GNUSparseFile.");
         Ok(match self {
             Self::Empty if is_directory => Self::Wrapped(first.to_owned()),
             Self::Wrapped(dir) if dir.as_path() == first => Self::Wrapped(dir),
@@ -194,7 +217,11 @@ impl Layout {
 /// Fails unless the archive has the root of a volume, and its end. tar accepts one that is cut between two files.
 fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
     let mut copy = Tee { input, output, has_ended: false };
-    let read = Archive::new(&mut copy).entries()?.try_fold(Layout::Empty, |layout, entry| layout.with_entry(&entry?));
+    let read = Archive::new(&mut copy).entries()?.try_fold(Layout::Empty, |layout, entry| {
+        let mut entry = entry?;
+        check_has_listed_files(&mut entry)?;
+        layout.with_entry(&entry)
+    });
     if copy.has_ended {
         return Err(io::Error::other("the archive is incomplete: it ends before its last block"));
     }
@@ -339,6 +366,23 @@ impl Write for PartSender {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_incremental_archive_needs_the_root_and_all_files() {
+        let copy = |name: &str, list: &str| {
+            let mut header = Header::new_gnu();
+            header.set_entry_type(EntryType::new(LISTED_DIRECTORY));
+            header.set_size(list.len() as u64);
+            let mut builder = Builder::new(Vec::new());
+            builder.append_data(&mut header, name, list.as_bytes()).expect("added");
+            copy_archive(&builder.into_inner().expect("finished")[..], io::sink())
+        };
+        copy(".", "YNew\0Dlogs\0\0").expect("it leaves nothing out");
+        for (name, list, reason) in [("data", "Ydb\0\0", "in its directory"), (".", "Ynew\0Nold\0\0", "lacks \"old\"")]
+        {
+            assert!(copy(name, list).is_err_and(|error| error.to_string().contains(reason)), "{name}");
+        }
+    }
 
     #[test]
     fn a_change_of_what_was_already_read_fails_the_import() {
