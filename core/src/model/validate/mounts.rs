@@ -66,7 +66,7 @@ pub(super) fn validate_sources(spec: &ServiceSpec) -> Result<(), Invalid> {
         ensure(is_path || volume::is_volume_name(&name) || volume::is_anonymous(mount), "mounts", || {
             format!(
                 "the source {:?} is neither an absolute path on the node nor a volume's name (a letter or digit, then letters, \
-                 digits, _ . -); give the whole path, as in /srv/data",
+                 digits, _ . -; at least two characters); give the whole path, as in /srv/data",
                 mount.source.chars().take(120).collect::<String>()
             )
         })?;
