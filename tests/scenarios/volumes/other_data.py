@@ -1,12 +1,16 @@
 """Data that passes for a volume's own: an earlier copy, an import, another volume at its path. Its backups displace no good one."""
 
+import io
 import json
+import os
+import subprocess
+import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster
-from support.programs import expect
+from support.programs import environment_with, expect
 from support.projects import IDLE, Project, project_cluster, service
 from support.restic import PASSWORD, restic
 from support.waiting import wait_until
@@ -217,3 +221,22 @@ def test_an_export_cuts_no_name(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     (cluster.files("data") / f"{'a' * 120}\nb").touch()
     expect(cluster.refusal("volume", "export", "data", directory / "files"), "ends with .tar")
+
+
+@pytest.mark.full
+def test_an_export_arrives_whole_at_a_reader_that_pauses(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    rows = os.urandom(40_000_000)
+    (cluster.files("data") / "rows").write_bytes(rows)
+    command = cluster.command("volume", "export", "data", "-")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment_with(cluster.environment)) as export:
+        # A manager pings after 5 s, and waits 5 s for the answer.
+        with pytest.raises(subprocess.TimeoutExpired):
+            export.wait(timeout=25)
+        packed, _ = export.communicate(timeout=60)
+    assert export.returncode == 0
+    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
+        file = archive.extractfile("./rows")
+        assert file is not None
+        is_whole = file.read() == rows
+    assert is_whole
