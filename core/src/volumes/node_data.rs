@@ -188,7 +188,7 @@ pub fn image_volume_warning(state: &State, service: &Service) -> Option<String> 
     )?;
     Some(format!(
         "the image of {} keeps data in {path:?}, where each new task starts empty, also after an update or a reboot; mount a named volume \
-         there, after `goatctl cp` and `goatctl volume import` have filled it, or {}",
+         there, after the server has saved its memory and `goatctl cp` and `goatctl volume import` have filled it, or {}",
         service.spec.name,
         volume::way_to_start_empty(&service.spec)
     ))

@@ -207,8 +207,10 @@ pub(super) fn name_volumes(state: &State, id: ServiceId, spec: &ServiceSpec) -> 
         format!("# with your names: {copies} && {update}")
     };
     // A line break in a path would end the comment.
-    Remedy::from(text.replace(char::is_control, "?"))
-        .with_caution("a new task starts empty, so first copy the data to a named volume while nothing writes it")
+    Remedy::from(text.replace(char::is_control, "?")).with_caution(
+        "a new task starts empty, so first copy the data to a named volume; before that, stop the clients and let \
+         the server save its memory, as with `redis-cli save`",
+    )
 }
 
 /// A restore must not run if the line is pasted now, so it stands in a comment.

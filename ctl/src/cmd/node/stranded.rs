@@ -69,7 +69,8 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
     for (service, path) in &discarded {
         print_stderr(&format!(
             "warning: the drain discards the data of {service} in {path:?}, where only its image declares a volume; \
-             to keep it, first fill a named volume with `goatctl cp` and `goatctl volume import`, and mount it there"
+             to keep it, let the server save its memory, fill a named volume with `goatctl cp` and \
+             `goatctl volume import`, and mount it there"
         ));
     }
     if discarded.is_empty() || force || !confirmation::declines("Discard this data?")? {
