@@ -128,7 +128,10 @@ impl<'a> Directory<'a> {
         let part = seed.meant_for(self.list.as_ref());
         let seed: &Seed = &part;
         let merge = Merge::of_seed(self.list.as_ref(), seed, occasion.has_writers, kept_dir(occasion.task));
-        let found = self.find_with_writers(&merge).await?;
+        let mut found = self.find_with_writers(&merge).await?;
+        if !occasion.is_loan {
+            merge.release_outdated(&mut found);
+        }
         let mut plan = merge.plan(&found);
         self.bring_back_kept(seed, &mut plan).await?;
         let mut next = self.list.clone().unwrap_or_default().after(seed, &plan.outcome);

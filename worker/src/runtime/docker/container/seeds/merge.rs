@@ -6,7 +6,7 @@
 //! | another owner or mode | present | it gets them, unless they may only be those of a fresh checkout |
 //! | new, or other content or type | missing, or as it was sent | it is written |
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
-//! | new, or other content or type | open for writing | none: the next merge tries again |
+//! | new, or other content or type | open for writing, and changed or only borrowed | none: the next merge tries again |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -273,14 +273,25 @@ impl<'a> Merge<'a> {
         }
     }
 
+    /// Lets new contents replace the open files that no program has changed. SQLite opens a file for writing even if it only
+    /// reads, so replicas would never get a new one.
+    pub(super) fn release_outdated(&self, found: &mut Found) {
+        found.being_written.retain(|path| {
+            let is_unchanged = found.entries.get(path).is_some_and(|present| self.is_as_sent(present));
+            !(is_unchanged && self.wanted.iter().any(|wanted| wanted.path == *path && !self.is_as_sent(wanted)))
+        });
+    }
+
+    fn is_as_sent(&self, entry: &Entry) -> bool {
+        self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)))
+    }
+
     /// Keeps the program's version of a path, if it has one. Returns `false` if that is not possible.
     fn set_aside(&self, path: &Path, found: &Found, plan: &mut Plan) -> bool {
         // A copy of an open file would lack the writes that follow.
         let is_complete =
             !found.incomplete.contains(path) && !found.being_written.iter().any(|it| it.starts_with(path));
-        let is_as_sent =
-            |entry: &Entry| self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)));
-        if is_complete && found.tree(path).all(is_as_sent) {
+        if is_complete && found.tree(path).all(|entry| self.is_as_sent(entry)) {
             return true;
         }
         plan.conflicts.push(path.to_owned());

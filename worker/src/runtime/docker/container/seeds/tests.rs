@@ -108,6 +108,15 @@ fn what_cannot_be_set_aside_is_not_replaced() {
 }
 
 #[test]
+fn an_update_replaces_an_open_file_only_if_no_program_has_changed_it() {
+    let (list, next) = (filled("a=1 b=1 c=1"), seed("a=2 b=2 c=1*"));
+    let mut found = found("a=1 b=own c=1");
+    found.being_written.extend(["a".into(), "b".into(), "c".into()]);
+    Merge::of_seed(Some(&list), &next, true, "kept".into()).release_outdated(&mut found);
+    assert_eq!(Vec::from_iter(found.being_written), [Path::new("b"), Path::new("c")]);
+}
+
+#[test]
 fn a_file_that_is_open_for_writing_only_gets_another_mode() {
     let mut found = found("d/ d/a=1");
     found.being_written.insert("d/a".into());
