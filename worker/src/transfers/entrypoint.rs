@@ -31,7 +31,11 @@ const FORK_FLAG: u32 = 0x40;
 /// Returns the task for the order's command, once its entrypoint has ended. An agent that cannot see its processes does not wait.
 pub(super) async fn initialized_task(job: &Job<'_>, order: &TransferOrder) -> Result<TaskMeta, Error> {
     let task = job.machine.command_task(order).await?;
-    let Some(process) = find_shell(job, &task).await? else { return Ok(task) };
+    let shell = find_shell(job, &task).await.unwrap_or_else(|error| {
+        job.warn(&format!("the task could not be checked for running init scripts: {}", error.text));
+        None
+    });
+    let Some(process) = shell else { return Ok(task) };
     let earlier_note = job.progress().note;
     job.note("waiting for docker-entrypoint.sh to initialize the database");
     if wait_while(is_initializing, &process, MAX_INIT_TIME).await? {
