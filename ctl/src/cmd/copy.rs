@@ -50,7 +50,17 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
     client.download(request, TaskOperationsClient::copy_from, store).await?;
     archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
-    publish(&archive, || move_into_place(&staging.path().join(name), to)).map_err(failed(to))
+    let unpacked = staging.path().join(name);
+    // A single file does not wait for all that other programs have written to the disk.
+    if unpacked.symlink_metadata().is_ok_and(|it| it.is_file())
+        && let (Ok(file), Ok(parent)) = (File::open(&unpacked), File::open(to.parent().unwrap_or(to)))
+    {
+        return sync(&file)
+            .and_then(|()| move_into_place(&unpacked, to))
+            .and_then(|()| sync(&parent))
+            .map_err(failed(to));
+    }
+    publish(&archive, || move_into_place(&unpacked, to)).map_err(failed(to))
 }
 
 fn unpack(archive: &File, dir: &Path) -> io::Result<()> {
@@ -77,7 +87,11 @@ pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
     rustix::fs::syncfs(file)?;
     #[cfg(not(target_os = "linux"))]
     rustix::fs::sync();
-    // On macOS this also flushes the cache of the drive, which network shares refuse.
+    sync(file)
+}
+
+/// On macOS this also flushes the cache of the drive, which network shares refuse.
+fn sync(file: &File) -> io::Result<()> {
     file.sync_all().or_else(|error| match Errno::from_io_error(&error) {
         Some(Errno::NOTSUP | Errno::NOTTY | Errno::INVAL) => Ok(()),
         _ => Err(error),
