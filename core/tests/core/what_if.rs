@@ -238,4 +238,5 @@ fn the_data_of_a_follower_is_copied_before_a_remedy_replaces_its_owner() {
     }
     let findings = predictor(&leader).caveats();
     assert!(findings[0].subject == "app" && findings[0].remedy.contains("cp 'db.1:/data'"), "{findings:?}");
+    assert!(findings[0].caution.is_some_and(|text| text.contains("save its memory")), "{findings:?}");
 }
