@@ -108,9 +108,9 @@ def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Clust
 
 
 def test_a_backup_has_the_first_file_that_a_task_writes_as_it_stops(cluster: Cluster, directory: Path) -> None:
-    script = "trap 'echo row > /data/saved; exit 0' TERM; touch /tmp/ready; while sleep 0.1; do :; done"
+    script = "trap 'echo row > /data/saved; exit 0' TERM; touch /ready; while sleep 0.1; do :; done"
     cluster.create_container_service("db", script, "--mount", "data:/data")
-    wait_until("the task handles the signal", lambda: "ready" in cluster.goatctl("exec", "db.1", "ls", "/tmp"))
+    wait_until("the task handles the signal", lambda: "ready" in cluster.goatctl("exec", "db.1", "ls", "/"))
     saved = cluster.attempt(*backup(directory, "--stop"))
     assert saved.returncode == 0 and "is empty" not in saved.stderr, saved.stderr
     expect(restic(directory / "store", "ls", "latest"), "saved")
