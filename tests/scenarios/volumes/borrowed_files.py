@@ -85,5 +85,6 @@ def test_a_conflict_stops_a_migration_before_it_replaces_a_file(project: Project
     expect(project.refusal(), "orders has changed in the project and in the task", "repeat the `apply`")
     assert project.inside("web", "cd /src; stat -c %h orders; cat orders runs").split() == ["2", "1own", "ran"]
     project.inside("web", "rm /src/orders")
+    project.cluster.goatctl("service", "restart", "app-migrate", "--monitor", "0")
     project.apply()
     assert project.inside("web", "cat /src/runs /src/orders").split() == ["ran", "ran", "2"]

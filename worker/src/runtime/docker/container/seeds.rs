@@ -137,7 +137,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             let task = format!("{}.{}", writer.service, writer.slot);
             let retry = match predecessor {
                 Some(_) => format!("`goatctl service resume {}` continues the update", writer.service),
-                None => "repeat the `apply`".to_owned(),
+                None => format!("run `goatctl service restart {}`, and repeat the `apply`", own.service),
             };
             let path = format!("{}/{}", target.file.target, first.display());
             let fetch = fetch_command(&task, &path);
