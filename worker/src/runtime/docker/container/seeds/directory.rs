@@ -296,8 +296,14 @@ impl<'a> Directory<'a> {
         };
         info!(task_id = %task, volume = self.access.volume(), "undoing a merge of sent files");
         let found = self.find_with_writers(&merge).await?;
-        self.execute(merge.plan(&found), &found, task).await?;
-        self.write_list(open.previous.as_deref().unwrap_or(&List::default())).await
+        let plan = merge.plan(&found);
+        let mut list = open.previous.as_deref().cloned().unwrap_or_default();
+        // Otherwise the next merge would take such a file for the program's work. An empty list means that of all files.
+        if !list.sent.is_empty() {
+            list.sent.extend(merge.left_as_sent(&plan, &found));
+        }
+        self.execute(plan, &found, task).await?;
+        self.write_list(&list).await
     }
 
     /// Ends a loan whose borrower has completed, so that the service's own merge has the borrower's work.

@@ -282,6 +282,13 @@ impl<'a> Merge<'a> {
         });
     }
 
+    /// Returns the sent files that the plan neither replaces nor deletes only because they are open.
+    pub(super) fn left_as_sent(&self, plan: &Plan, found: &Found) -> Nodes {
+        let spared = plan.conflicts.iter().filter(|path| found.being_written.contains(*path));
+        let unchanged = spared.filter_map(|path| found.entries.get(path)).filter(|entry| self.is_as_sent(entry));
+        unchanged.filter_map(|entry| Some((entry.path.clone(), self.sent(&entry.path)?.clone()))).collect()
+    }
+
     fn is_as_sent(&self, entry: &Entry) -> bool {
         self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)))
     }

@@ -117,6 +117,17 @@ fn an_update_replaces_an_open_file_only_if_no_program_has_changed_it() {
 }
 
 #[test]
+fn an_open_file_that_outlasts_its_undoing_is_no_conflict_of_the_next_update() {
+    let (borrowed, earlier) = (filled("a=2 b=2 c=2"), seed("a=1 b=1 c=1"));
+    let mut present = found("a=2 b=own c=2");
+    present.being_written.extend(["a".into(), "b".into()]);
+    let undoing = Merge::of_seed(Some(&borrowed), &earlier, true, "kept".into());
+    let mut list = filled("a=1 b=1 c=1");
+    list.sent.extend(undoing.left_as_sent(&undoing.plan(&present), &present));
+    assert_eq!(plan(&list, &seed("a=3 b=3 c=3"), &found("a=2 b=own c=1")).conflicts, [Path::new("b")]);
+}
+
+#[test]
 fn a_file_that_is_open_for_writing_only_gets_another_mode() {
     let mut found = found("d/ d/a=1");
     found.being_written.insert("d/a".into());
