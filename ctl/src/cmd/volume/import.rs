@@ -162,12 +162,19 @@ impl Source {
 
 /// The type of a directory in an archive of `tar -g`. Its content lists its names.
 const LISTED_DIRECTORY: u8 = b'D';
+const MAX_LISTING_BYTES: u64 = 256 << 20;
 
 /// Refuses an incremental archive that lacks a file. GNU tar lists such a name after an `N` ("Dumpdir" in its manual).
 fn check_has_listed_files(entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
     let kind = entry.header().entry_type();
     let mut list = Vec::new();
     if kind.as_byte() == LISTED_DIRECTORY {
+        if entry.size() > MAX_LISTING_BYTES {
+            return Err(io::Error::other(format!(
+                "the archive lists {} bytes of names for one directory, and the limit is {MAX_LISTING_BYTES}; make it without `tar -g`",
+                entry.size()
+            )));
+        }
         entry.read_to_end(&mut list)?;
     } else if kind.is_dir() {
         let records = entry.pax_extensions()?.into_iter().flatten().flatten();
@@ -382,6 +389,16 @@ mod tests {
         {
             assert!(copy(name, list).is_err_and(|error| error.to_string().contains(reason)), "{name}");
         }
+    }
+
+    #[test]
+    fn an_endless_listing_is_refused_before_it_is_read() {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(EntryType::new(LISTED_DIRECTORY));
+        header.set_size(MAX_LISTING_BYTES + 1);
+        header.set_cksum();
+        let error = copy_archive(&header.as_bytes()[..], io::sink()).expect_err("it is too large");
+        assert!(error.to_string().contains("without `tar -g`"), "{error}");
     }
 
     #[test]
