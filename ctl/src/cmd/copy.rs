@@ -53,12 +53,9 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     let unpacked = staging.path().join(name);
     // A single file does not wait for all that other programs have written to the disk.
     if unpacked.symlink_metadata().is_ok_and(|it| it.is_file())
-        && let (Ok(file), Ok(parent)) = (File::open(&unpacked), File::open(to.parent().unwrap_or(to)))
+        && let Ok(file) = File::open(&unpacked)
     {
-        return sync(&file)
-            .and_then(|()| move_into_place(&unpacked, to))
-            .and_then(|()| sync(&parent))
-            .map_err(failed(to));
+        return publish_file(&file, to, || move_into_place(&unpacked, to)).map_err(failed(to));
     }
     publish(&archive, || move_into_place(&unpacked, to)).map_err(failed(to))
 }
@@ -81,8 +78,18 @@ pub(super) fn publish(archive: &File, rename: impl FnOnce() -> io::Result<()>) -
     sync_file_system(archive)
 }
 
+/// Like [`publish`], for one file that gets the name `to`.
+pub(super) fn publish_file(file: &File, to: &Path, rename: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    sync(file)?;
+    rename()?;
+    match File::open(to.parent().unwrap_or(to)) {
+        Ok(parent) => sync(&parent),
+        Err(_) => sync_file_system(file),
+    }
+}
+
 /// One call for each file would take minutes, and the mode of a file may forbid opening it.
-pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
+fn sync_file_system(file: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(file)?;
     #[cfg(not(target_os = "linux"))]

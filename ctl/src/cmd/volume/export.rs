@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Timespec, Timestamps};
 use super::named;
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
-use crate::cmd::copy::{SAME_NAME, publish, sync_file_system};
+use crate::cmd::copy::{SAME_NAME, publish, publish_file};
 use crate::cmd::file::report;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
@@ -62,9 +62,8 @@ pub async fn export(
     download(client, &volume, |data| archive.write_all(data).map_err(failed)).await?;
     let bytes = archive.stream_position().map_err(failed)?;
     if is_archive {
-        archive.as_file().sync_all().map_err(failed)?;
-        let file = archive.persist_noclobber(&to).map_err(|error| failed(error.error))?;
-        sync_file_system(&file).map_err(failed)?;
+        let (file, path) = archive.into_parts();
+        publish_file(&file, &to, || Ok(path.persist_noclobber(&to)?)).map_err(failed)?;
     } else {
         let staging = tempfile::tempdir_in(parent).map_err(failed)?;
         let files = staging.path().join("files");
