@@ -240,6 +240,11 @@ impl ServiceSpec {
         self.health.is_some() || self.published_ports().next().is_some() || !self.routing.routes.is_empty()
     }
 
+    /// Whether its tasks are meant to end, as those of a job, a step or a migration.
+    pub fn runs_once(&self) -> bool {
+        self.job.is_some() || (self.restart.condition == super::RestartCondition::No && !self.is_evidently_server())
+    }
+
     pub fn uses_cluster_networks(&self) -> bool {
         self.cluster_networks().next().is_some()
     }

@@ -2,18 +2,14 @@
 //! hand after the failure is not held up, since it may be the repair. Nor is what the next load needs.
 
 use super::may_write;
+use crate::model::Task;
 use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
-use crate::model::{RestartCondition, ServiceSpec, Task};
 use crate::state::{Service, State, volumes_of};
-
-fn runs_once(spec: &ServiceSpec) -> bool {
-    spec.job.is_some() || (spec.restart.condition == RestartCondition::No && !spec.is_evidently_server())
-}
 
 impl State {
     /// Returns the load whose incomplete data keeps the task of a step or a job from starting.
     pub(crate) fn failed_load_before(&self, task: &Task) -> Option<&Transfer> {
-        let spec = self.spec_of(task).filter(|spec| runs_once(spec))?;
+        let spec = self.spec_of(task).filter(|spec| spec.runs_once())?;
         let service = self.service(task.service)?;
         let names = volumes_of(self, task);
         self.transfers.ended.values().find(|load| {
@@ -78,7 +74,7 @@ impl State {
 
     /// Whether no server could run a load before this service has started: it may be that server itself, or a step of it.
     fn is_needed_to_load(&self, service: &Service, volume: &str) -> bool {
-        let is_server = |it: &&Service| !it.removed && !runs_once(&it.spec) && may_write(&it.spec, volume);
+        let is_server = |it: &&Service| !it.removed && !it.spec.runs_once() && may_write(&it.spec, volume);
         let servers: Vec<&Service> = self.services_mounting(volume).filter(is_server).collect();
         // Ended tasks count, so that the crash of a server starts no migration.
         if servers.iter().any(|it| self.tasks_of_service(it.id).any(|task| task.node.is_some())) {

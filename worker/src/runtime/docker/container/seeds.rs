@@ -25,7 +25,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::text::{fetch_command, shell_path};
-use goat_core::model::{FailureReason, RestartCondition, ServiceFile, TaskId, TaskState};
+use goat_core::model::{FailureReason, ServiceFile, TaskId, TaskState};
 use serde::{Deserialize, Serialize};
 
 use super::labels;
@@ -88,8 +88,7 @@ fn owner_of_step(service: &str) -> Option<&str> {
 }
 
 fn runs_once(request: &StartRequest) -> bool {
-    let spec = &request.spec;
-    request.is_job || (spec.restart.condition == RestartCondition::No && !spec.is_evidently_server())
+    request.is_job || request.spec.runs_once()
 }
 
 /// Returns the other tasks of this node that have the volume, and have not ended.
