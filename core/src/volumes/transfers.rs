@@ -277,12 +277,13 @@ fn unfinished_work(state: &State, row: &Transfer) -> Option<String> {
         .or_else(|| turns::monitored_change(state, row))
 }
 
-/// Like [`blocker`], but also names the task that is being prepared or stopped.
-pub fn awaited(state: &State, row: &Transfer) -> Option<String> {
-    if row.phase != TransferPhase::Stopping {
-        return blocker(state, row);
-    }
+/// Like [`blocker`], but also names the task that is being started, prepared or stopped.
+pub fn awaited(state: &State, row: &Transfer, now_ms: u64) -> Option<String> {
     let name = |task: &Task| Some(format!("{}.{}", state.spec_of(task)?.name, task.slot));
+    if row.phase != TransferPhase::Stopping {
+        let start = || Some(format!("{} to finish its start", name(turns::starting_task(state, row, now_ms)?)?));
+        return blocker(state, row).or_else(start);
+    }
     let mut successors = row.successors.iter().filter_map(|id| state.task(*id));
     match successors.find(|task| task.state < TaskState::Starting) {
         Some(unprepared) => Some(format!("the next task of {} to be prepared", name(unprepared)?)),
@@ -430,7 +431,7 @@ pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'
 pub fn plan_report_at(state: &State, node: NodeId, report: &TransferReport, now_ms: u64) -> Option<TransferChange> {
     let change = plan_report(state, node, report)?;
     if matches!(change, TransferChange::Complete { .. })
-        && turns::interrupts_start(state, state.transfer(report.id)?, now_ms)
+        && turns::starting_task(state, state.transfer(report.id)?, now_ms).is_some()
     {
         return plan_report(state, node, &TransferReport { result: None, ..report.clone() });
     }

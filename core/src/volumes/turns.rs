@@ -22,7 +22,7 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     if let Some(other) = state.active_transfers().find(|other| is_in_the_way(state, other, row)) {
         return Some(other.title());
     }
-    // Only a command needs a running task. A stop has the bounded wait of `interrupts_start`.
+    // Only a command needs a running task. A stop has the bounded wait of `starting_task`.
     command_service(row)?;
     // The transfer before it has ended, and its successors are still starting.
     let mut tasks = state.tasks_mounting(&row.volumes);
@@ -30,13 +30,14 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     Some(format!("{}.{} to start", state.spec_of(starting)?.name, starting.slot))
 }
 
-/// Whether a transfer would stop a task that is still starting. PID 1 loses a signal for which it has no handler yet, so the program
+/// Returns a task that a transfer would stop while it is still starting. PID 1 loses a signal for which it has no handler yet, so the program
 /// would serve for its grace period, and then be killed.
-pub(super) fn interrupts_start(state: &State, row: &Transfer, now_ms: u64) -> bool {
-    let is_starting = |task: &Task| start_deadline_ms(state, row, task).is_some_and(|until_ms| now_ms < until_ms);
-    row.phase == TransferPhase::Preparing
-        && row.work.stops_tasks()
-        && state.tasks_stopped_by(row).into_iter().any(is_starting)
+pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
+    if row.phase != TransferPhase::Preparing || !row.work.stops_tasks() {
+        return None;
+    }
+    let is_starting = |task: &&Task| start_deadline_ms(state, row, task).is_some_and(|until_ms| now_ms < until_ms);
+    state.tasks_stopped_by(row).into_iter().find(is_starting)
 }
 
 /// Returns until when a transfer leaves a task to its start (Unix ms); `None` if it has no reason to wait.

@@ -70,7 +70,7 @@ fn node_of(state: &State, volume: &str) -> Result<NodeId, Status> {
     state.only_copy(volume).map(|row| row.node).map_err(|refusal| refusal_status(&refusal))
 }
 
-fn describe(state: &State, row: &Transfer) -> v1::Transfer {
+fn describe(state: &State, row: &Transfer, now_ms: u64) -> v1::Transfer {
     let name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
     let mut slots = transfers::slots_moving(state, &row.volumes);
     // A step that has ended does not run again, and its failure is none of the transfer.
@@ -99,7 +99,7 @@ fn describe(state: &State, row: &Transfer) -> v1::Transfer {
         from_node: row.source().map(name).unwrap_or_default(),
         phase: row.phase.wire_name().into(),
         progress: Some(progress.into()),
-        waits_for: transfers::awaited(state, row).unwrap_or_default(),
+        waits_for: transfers::awaited(state, row, now_ms).unwrap_or_default(),
         error: row.error.clone().unwrap_or_default(),
         started_at_ms: row.started_at_ms,
         phase_since_ms: row.phase_since_ms,
@@ -213,7 +213,7 @@ impl Transfers {
             state.transfer(id).ok_or_else(|| Status::not_found(format!("transfer {id} is not known any more")))?;
         let mut rows = [row.clone()];
         hide_output(&mut rows)?;
-        Ok(describe(&state, &rows[0]))
+        Ok(describe(&state, &rows[0], group.view().now_ms()))
     }
 }
 
@@ -273,7 +273,7 @@ impl TransfersService for Transfers {
         hide_output(&mut rows)?;
         rows.sort_by_key(|row| row.started_at_ms);
         Ok(Response::new(v1::ListTransfersReply {
-            transfers: rows.iter().map(|row| describe(&group.view().read(), row)).collect(),
+            transfers: rows.iter().map(|row| describe(&group.view().read(), row, group.view().now_ms())).collect(),
         }))
     }
 

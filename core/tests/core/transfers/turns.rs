@@ -5,7 +5,7 @@ use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retent
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{TransferReport, plan_report, plan_report_at, plan_timed, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, awaited, plan_report, plan_report_at, plan_timed, transfers_of};
 
 use super::backups::store;
 use super::loads::{begin_load, start_step};
@@ -83,6 +83,8 @@ fn a_stop_waits_half_a_minute_for_a_task_that_starts_after_a_long_copy() {
     leader.advance_clock(120_000);
     report(&mut leader, Ok(()));
     assert_eq!([0, 29_000, 31_000].map(|ms| second_begins_after(&leader, ms)), [false, false, true]);
+    let second = leader.state.transfer(SECOND).expect("it has started");
+    assert_eq!(awaited(&leader.state, second, leader.now_ms).as_deref(), Some("db.1 to finish its start"));
 }
 
 #[test]
