@@ -7,7 +7,7 @@ use goat_core::model::{LifeId, NodeId, TaskId};
 use goat_core::scheduler::mix;
 use goat_core::state::command::Action;
 use goat_core::volumes::catalogue::{StoredBackup, Wanted};
-use goat_core::volumes::transfers::{TransferReport, command_task, plan_report, transfers_of};
+use goat_core::volumes::transfers::{TransferReport, command_task, plan_report_at, transfers_of};
 
 use crate::invariants;
 use crate::invariants::backups::{WHOLE_BYTES, WIPED_BYTES};
@@ -30,7 +30,11 @@ pub(super) fn follow_orders(world: &mut World, manager: usize, term: u64) {
         };
         let Some(result) = result else { continue };
         let report = TransferReport { id: row.id, phase: row.phase, progress, result: Some(result) };
-        if let Some(change) = plan_report(&world.managers[manager].state, row.node, &report) {
+        let replica = &world.managers[manager];
+        // A manager continues a replicated clock that is ahead of its own.
+        let continued_ms = replica.state.clock_ms() + world.now_ms.saturating_sub(world.checker.last_commit_ms);
+        let now_ms = replica.wall_ms(world.now_ms).max(continued_ms);
+        if let Some(change) = plan_report_at(&replica.state, row.node, &report, now_ms) {
             log::propose_action(world, manager, term, Action::ChangeTransfers(change), Purpose::Unwatched);
         }
     }
