@@ -243,7 +243,7 @@ pub fn empty_start_text(volume: &str) -> String {
     format!(
         "{volume} does not have the data of its backups, as after an empty start, an import, a failed load or the return to an \
          earlier copy, so none is made or deleted; if its disk was only not mounted, do not restore: mount it while the service is \
-         stopped, and confirm; otherwise replace the present data with `goatctl volume restore {volume} --force`, or keep it with \
+         stopped, and confirm; otherwise look at the present data, and then discard it with `goatctl volume restore {volume} --force`, or keep it with \
          `goatctl volume backup {volume} --confirm`"
     )
 }
