@@ -123,7 +123,7 @@ impl ConvergenceTracker {
             SlotStatus::CrashLoop | SlotStatus::BackOff => PollResult::Failed(self.crash_loop_failure(progress, slot)),
             _ if unchanged < STABLE_AFTER => PollResult::Pending(STABLE_AFTER - unchanged),
             SlotStatus::Unplaceable if slot.task.is_successor => PollResult::Failed(successor_failure(progress)),
-            SlotStatus::Unplaceable => PollResult::Failed(placement_failure(progress)),
+            SlotStatus::Unplaceable => PollResult::Failed(placement_failure(progress, self.change.kind)),
             SlotStatus::Misplaced => PollResult::Failed(misplaced_failure(progress)),
             // The transfer has not stopped that step.
             _ if self.change.kind == ChangeKind::Transfer && held_step(progress).is_some() => PollResult::Reached,
@@ -199,7 +199,7 @@ pub(super) fn held_step(progress: &ServiceProgress) -> Option<&Slot> {
     progress.slots.iter().find(|slot| slot.is_held_by_load())
 }
 
-fn placement_failure(progress: &ServiceProgress) -> Failure {
+fn placement_failure(progress: &ServiceProgress, kind: ChangeKind) -> Failure {
     let stuck = progress.count(SlotStatus::Unplaceable);
     let message = format!(
         "{} cannot be placed: {}{}",
@@ -208,11 +208,13 @@ fn placement_failure(progress: &ServiceProgress) -> Failure {
         progress.problems(SlotStatus::Unplaceable)
     );
     let those = if stuck == 1 { "its task is" } else { "its tasks are" };
-    Failure::new(Exit::CannotBePlaced, message).with_hint(format!(
-        "the service still exists, and {those} placed as soon as a node has room; `goatctl service rm {}` removes the \
-         service",
-        progress.name
-    ))
+    let next = if kind == ChangeKind::Create {
+        format!("`goatctl service rm {}` removes the service", progress.name)
+    } else {
+        "`goatctl status` shows whether a node is missing".to_owned()
+    };
+    Failure::new(Exit::CannotBePlaced, message)
+        .with_hint(format!("the service still exists, and {those} placed as soon as a node has room; {next}"))
 }
 
 fn successor_failure(progress: &ServiceProgress) -> Failure {

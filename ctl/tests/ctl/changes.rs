@@ -54,7 +54,9 @@ async fn an_unplaceable_service_fails_with_the_managers_explanation() {
         Manager::start().with_behavior(TaskBehavior::Stay("pending", "no node fits: 3 lack memory (need 64.0 GiB)"));
     let ended = manager.goatctl("run --name web --memory 64GiB echo:1").await;
     ended.assert_failure(3, "web cannot be placed").assert_stderr_has("no node fits: 3 lack memory (need 64.0 GiB)");
-    ended.assert_stderr_has("as soon as a node has room");
+    ended.assert_stderr_has("as soon as a node has room; `goatctl service rm web`");
+    let scaled = manager.goatctl("service scale web 2").await;
+    scaled.assert_failure(3, "web cannot be placed").assert_stderr_has("has room; `goatctl status`");
 }
 
 #[tokio::test(flavor = "multi_thread")]
