@@ -29,6 +29,8 @@ pub(super) const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
 const LOCKED: &str = "another program has locked the store";
 /// Parts of the errors, in lower case, with which file systems and servers of S3 refuse more data.
 const FULL: [&str; 4] = ["no space left on device", "quota exceeded", "quotaexceeded", "reached its minimum free"];
+/// Parts of the errors, in lower case, with which servers of S3 refuse a key.
+const WRONG_KEY: [&str; 2] = ["access key id you provided", "signature we calculated"];
 
 /// A running restic, which is interrupted when this value is dropped.
 #[derive(Debug)]
@@ -221,6 +223,9 @@ impl Process {
                 "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
             )),
             None => Error::passing("restic was killed"),
+            _ if WRONG_KEY.iter().any(|part| text.to_lowercase().contains(part)) => Error::permanent(format!(
+                "the store {store} refuses its key; put the right one into a new secret, and pass that as --credentials-secret: {text}"
+            )),
             _ => Error::permanent(format!("the store {store}: {text}")),
         }
     }
