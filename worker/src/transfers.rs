@@ -14,6 +14,7 @@ mod entrypoint;
 mod error;
 mod file_search;
 mod first_fill;
+mod host_names;
 mod image_volumes;
 mod import;
 mod inner_mounts;

@@ -386,3 +386,15 @@ def test_a_copy_that_a_move_has_left_displaces_no_backup_that_the_managers_forgo
     back_up(cluster, "--confirm")
     dumps = [restic(directory / "store", "dump", row["id"], "dump") for row in cluster.read("volume", "backups", "data")]
     assert dumps == ["new rows", "old rows"]
+
+
+def test_no_stop_hides_data_that_is_kept_under_the_host_name(cluster: Cluster, directory: Path) -> None:
+    own = "/data/mnesia/rabbit@$(cat /etc/hostname)"
+    cluster.create_container_service("db", "true", "--mount", "data:/data")
+    cluster.goatctl("exec", "db.1", "sh", "-c", f"mkdir -p {own} && echo orders >{own}/queue")
+    host = cluster.goatctl("exec", "db.1", "cat", "/etc/hostname").strip()
+    assert f"--hostname {host}" in cluster.refusal("volume", "backup", "data", "--stop", *store_flags(directory))
+    assert f"--hostname {host}" in cluster.refusal("volume", "move", "data")
+    cluster.goatctl("service", "update", "db", "--hostname", host, "--monitor", "0")
+    back_up(cluster, "--stop", *store_flags(directory))
+    assert cluster.goatctl("exec", "db.1", "sh", "-c", f"cat {own}/queue").strip() == "orders"

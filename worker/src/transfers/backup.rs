@@ -18,7 +18,7 @@ use super::restic::process::{Process, is_full, is_locked, is_silent};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{dump, file_search, image_volumes, omissions, pauses, read_back, retention, substitutes};
+use super::{dump, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, substitutes};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -68,6 +68,9 @@ pub(super) async fn run(
                 if method == BackupMethod::Stop {
                     omissions::check_links(job.machine, name).await?;
                     image_volumes::check_is_not_bypassed(job.machine, name).await?;
+                    host_names::check(job.machine, name).await?;
+                } else {
+                    host_names::warn(job, name).await;
                 }
                 warn_of_omissions(job, order, name).await;
             }

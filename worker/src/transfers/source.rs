@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::job::{Error, Machine, Orders};
-use super::{image_volumes, omissions, substitutes};
+use super::{host_names, image_volumes, omissions, substitutes};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;
@@ -118,6 +118,7 @@ impl Source {
             substitutes::check(machine, &order, name, false).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
             image_volumes::check_is_not_bypassed(machine, name).await.map_err(status)?;
+            host_names::check(machine, name).await.map_err(status)?;
             omissions::check_links(machine, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))

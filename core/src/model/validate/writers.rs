@@ -69,7 +69,23 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
             name(mount)
         ));
     }
+    if !data.is_empty() && needs_host_name(spec) {
+        warnings.push(format!(
+            "RabbitMQ keeps its data under its host name, so each new task of {0} starts empty; set `hostname` in its Compose file, \
+             or --hostname; if {0} has data already, take the name that `goatctl exec {0}.1 hostname` prints",
+            spec.name
+        ));
+    }
     warnings
+}
+
+/// Whether the spec runs the official image of RabbitMQ with the host name that Docker makes up for each container.
+fn needs_host_name(spec: &ServiceSpec) -> bool {
+    let repository = spec.image.split([':', '@']).next().unwrap_or_default();
+    let is_rabbitmq =
+        matches!(repository, "rabbitmq" | "docker.io/rabbitmq") || repository.ends_with("library/rabbitmq");
+    let has_node_name = spec.env.get("RABBITMQ_NODENAME").is_some_and(|name| name.contains('@'));
+    is_rabbitmq && spec.container.hostname.is_empty() && !has_node_name
 }
 
 /// Returns the field that asks for `start-first`, and a mount that forbids it.

@@ -91,6 +91,14 @@ fn several_writers_and_anonymous_volumes_cause_a_warning() {
 }
 
 #[test]
+fn rabbitmq_needs_a_host_name_to_find_its_data() {
+    let mut broker = ServiceSpec { image: "rabbitmq:4-management".into(), ..mounting("mq", 1) };
+    assert!(data_warnings(&broker).concat().contains("set `hostname`"));
+    broker.container.hostname = "mq".into();
+    assert_eq!(data_warnings(&broker).concat(), "");
+}
+
+#[test]
 fn a_volume_must_exist_once_a_task_has_had_it() {
     let mut leader = Leader::assigned(1, mounting("pg", 2));
     assert!(required(&leader, 1).is_empty() && required(&leader, 2).is_empty());
