@@ -398,3 +398,10 @@ def test_no_stop_hides_data_that_is_kept_under_the_host_name(cluster: Cluster, d
     cluster.goatctl("service", "update", "db", "--hostname", host, "--monitor", "0")
     back_up(cluster, "--stop", *store_flags(directory))
     assert cluster.goatctl("exec", "db.1", "sh", "-c", f"cat {own}/queue").strip() == "orders"
+
+
+def test_a_first_dump_without_the_data_is_named(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "row\n" * 500_000)
+    assert "only 3 bytes" in back_up(cluster, "--dump", "echo OK", *store_flags(directory))
+    assert "only 3 bytes" in cluster.attempt("volume", "backups").stderr
+    assert "has only" not in back_up(cluster, *DUMP) + cluster.attempt("volume", "backups", "data").stderr

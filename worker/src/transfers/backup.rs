@@ -340,7 +340,7 @@ async fn save_dump(
     let mut input = restic.input()?;
     let spool = Spool::new(job.machine.identity.root())?;
     tokio::select! {
-        dumped = try_join(dump::run(job, order, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
+        dumped = try_join(dump::run(job, order, name, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
         saved = follow(job, &mut restic, DUMP_STALL, None, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
     }
     // The task may have started only after the first check.

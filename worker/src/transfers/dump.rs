@@ -12,6 +12,7 @@ use goat_proto::v1::TransferOrder;
 use super::entrypoint::initialized_task;
 use super::job::{Error, Job};
 use super::output::{ErrorOutput, is_redis_rejection, is_redis_unready};
+use super::sizes::warn_of_tiny_dump;
 use super::spool::Spool;
 
 /// Runs its arguments, and then prints [`END_MARK`].
@@ -26,7 +27,7 @@ const FIRST_BYTES: usize = 200;
 const MONGO_MAGIC: &[u8] = &[0x6d, 0xe2, 0x99, 0x81];
 
 /// Writes the dump to the spool, and completes that only if the dump is whole.
-pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> Result<(), Error> {
+pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool: &Spool) -> Result<(), Error> {
     let task = initialized_task(job, order).await?;
     let has_mark = job.machine.can_run_script(&task, "echo").await?;
     let mut argv = order.command.clone();
@@ -39,6 +40,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     let mut errors = ErrorOutput::of_command(&order.command);
     let mut first: Vec<u8> = Vec::new();
     let mut held = Vec::new();
+    let mut passed_bytes = 0;
     let mut decoder = gzip::Decoder::new();
     while let Some(chunk) = command.streams().output.try_next().await? {
         if chunk.is_stderr {
@@ -48,6 +50,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
             held.extend_from_slice(&chunk.data);
             let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
             let part = Bytes::from(std::mem::replace(&mut held, end));
+            passed_bytes += part.len() as u64;
             decoder.add(part.clone()).await?;
             spool.append(part).await?;
         }
@@ -60,6 +63,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, spool: &Spool) -> 
     let unpacked_first = check_unpacked(decoder)?;
     if is_empty_mongo_archive(&unpacked_first.unwrap_or(first)) {
         job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
+    } else {
+        warn_of_tiny_dump(job, name, passed_bytes + end.len() as u64).await;
     }
     spool.append(end).await?;
     spool.complete()

@@ -18,6 +18,7 @@ use super::entrypoint::initialized_task;
 use super::job::{Error, Job};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
+use super::sizes::warn_of_tiny_dump;
 use crate::task::TaskMeta;
 
 /// Runs its arguments, and ends its output with the number of bytes that they have not read.
@@ -40,6 +41,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         return Err(in_doubt("the load command was interrupted"));
     }
     let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
+    warn_of_tiny_dump(job, name, dump.metadata().await?.len()).await;
     let task = initialized_task(job, order).await?;
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
     let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {

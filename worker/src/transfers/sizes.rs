@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 
 use goat_proto::v1::VolumeSizes;
 
-use super::job::{Error, Machine, blocking};
+use super::job::{Error, Job, Machine, blocking};
 
 /// A user waits for the answer, and a volume may have millions of files.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
+/// A dump of PostgreSQL without any table has about half of this.
+const TINY_DUMP_BYTES: u64 = 2 << 10;
+const FILLED_VOLUME_BYTES: u64 = 1 << 20;
 
 /// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
 /// does not hide all others. Fails if Docker does, since a volume without a size counts as a large and sound one.
@@ -35,6 +38,21 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
         }
     }
     Ok(sizes)
+}
+
+/// Warns of a dump that is too small for the data of its volume. Nothing else judges a dump that was wrong from the first one on.
+pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64) {
+    if dump_bytes > TINY_DUMP_BYTES {
+        return;
+    }
+    let sizes = measure(job.machine, &[name.to_owned()]).await.unwrap_or_default();
+    if let Some(bytes) = sizes.bytes.get(name).filter(|bytes| **bytes >= FILLED_VOLUME_BYTES) {
+        job.warn(&format!(
+            "the dump has only {dump_bytes} bytes, and {name} has {} MiB; unless the database is almost empty, check that the dump \
+             command names it, and prints its data",
+            bytes >> 20
+        ));
+    }
 }
 
 /// Follows no link, and counts a file with several names once. `None` after the deadline, or if the directory cannot be read.

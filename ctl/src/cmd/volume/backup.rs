@@ -361,6 +361,7 @@ pub async fn list(
             life_text(&it.life),
         ]
     };
+    transfer::print_backup_warnings(context, &[name]).await;
     context.out.list(&backups, to_json, &["ID", "TIME", "AGE", "METHOD", "CLUSTER", "SIZE", "LIFE"], row)
 }
 
@@ -438,6 +439,7 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
             problem(row),
         ]
     };
+    transfer::print_backup_warnings(context, &Vec::from_iter(rows.iter().map(|row| row.volume.as_str()))).await;
     let header = ["VOLUME", "STORE", "METHOD", "SCHEDULE", "KEEP", "LAST", "SIZE", "NEXT", "LIFE", "PROBLEM"];
     context.out.list(&rows, to_json, &header, row)
 }

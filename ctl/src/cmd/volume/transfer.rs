@@ -342,6 +342,19 @@ async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
     Ok(context.client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
 }
 
+/// Repeats the warnings of the last backups of these volumes. Nobody has seen those of a schedule.
+pub(super) async fn print_backup_warnings(context: &CommandContext, names: &[&str]) {
+    // The list of backups is of use without them.
+    let mut saved = list(context).await.unwrap_or_default();
+    saved.retain(|it| it.kind == "backup" && it.phase == "done");
+    for name in names {
+        let last = saved.iter().filter(|it| it.volumes == [*name]).max_by_key(|it| it.started_at_ms);
+        if let Some(progress) = last.and_then(|it| it.progress.as_ref()).filter(|it| !it.warning.is_empty()) {
+            print_stderr(&format!("warning: the last backup of {name}: {}", progress.warning));
+        }
+    }
+}
+
 pub async fn ls(context: &CommandContext) -> Result<(), Failure> {
     let transfers = list(context).await?;
     let row = |transfer: &Transfer| {
