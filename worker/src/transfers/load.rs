@@ -115,6 +115,14 @@ async fn pass(
             "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f`",
         ));
     }
+    if has_restored_no_document(&command_line, &(errors.tail() + &output.tail())) {
+        return Err(Error::permanent(
+            "mongorestore has restored no document; check the names in its options, as in `--nsInclude 'shop.*'`",
+        ));
+    }
+    if command_line.contains("mongorestore") && command_line.contains("--quiet") {
+        job.warn("with --quiet, mongorestore hides the documents that it could not restore; check the data");
+    }
     if output.tail().contains(END_OF_POSTGRES_DUMP) {
         job.warn("the load command has printed the dump; check that it has also passed it to the server");
     }
@@ -130,6 +138,14 @@ fn has_only_printed(command_line: &str, output: &str) -> bool {
     // In a script with a similar name, `-f` may mean anything.
     let has_file = calls.iter().any(|call| Path::new(&call.program).ends_with("pg_restore") && call.has("file"));
     command_line.contains("pg_restore") && !may_have_client && (has_file || output.contains(END_OF_POSTGRES_DUMP))
+}
+
+/// Whether the summary of the command's only mongorestore counts nothing, and not since its collections are empty.
+fn has_restored_no_document(command_line: &str, output: &str) -> bool {
+    command_line.matches("mongorestore").count() == 1
+        && output.contains("\t0 document(s) restored successfully")
+        && !output.contains("collection ")
+        && !output.contains("finished restoring")
 }
 
 /// Fails if the output lacks its count, or the command has left the dump or much of it unread.
@@ -184,6 +200,15 @@ mod tests {
         ] {
             assert!(!has_only_printed(line, ""), "{line}");
         }
+    }
+
+    #[test]
+    fn a_load_of_no_document_has_failed() {
+        let summary = |count| format!("2027-01-01T03:00:00.000+0000\t{count} document(s) restored successfully.");
+        assert!(has_restored_no_document("mongorestore --archive", &summary(0)));
+        assert!(!has_restored_no_document("mongorestore --archive", &summary(10)));
+        let of_empty = format!("finished restoring shop.orders (0 documents, 0 failures)\n{}", summary(0));
+        assert!(!has_restored_no_document("mongorestore --archive", &of_empty));
     }
 
     #[test]
