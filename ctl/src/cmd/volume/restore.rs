@@ -24,6 +24,7 @@ use crate::wait::WaitOutcome;
 const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
+const OPEN_CONNECTIONS_NOTE: &str = "afterwards run `goatctl service restart NAME` for each service that keeps connections to the database, since their prepared statements can fail";
 const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
@@ -58,6 +59,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     backup::warn_about_load(&name, &load_command);
     if keeps_later_tables(&load_command) && !wait.wait.quiet {
         print_stderr(LATER_TABLES_NOTE);
+        print_stderr(OPEN_CONNECTIONS_NOTE);
     }
     let volumes = context.client.list_volumes().await?;
     if !load_command.is_empty()
