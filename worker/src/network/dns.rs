@@ -207,6 +207,7 @@ async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()>
 /// Runs a DNS server on each gateway that exists. `inherited` has the sockets of an earlier agent.
 pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: BTreeMap<Ipv4Addr, Sockets>) {
     let (mut handles, mut servers) = (BTreeMap::<Ipv4Addr, AbortHandle>::new(), FuturesUnordered::new());
+    let mut is_audit = false;
     loop {
         let (wanted, mut problem) = (named_gateways(&networks.status()), None);
         handles.iter().filter(|(gateway, _)| !wanted.contains(gateway)).for_each(|(_, handle)| handle.abort());
@@ -220,6 +221,8 @@ pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: B
                     servers.push(serving);
                     entry.insert(handle);
                 }
+                // The bridge of a network that is being replaced goes before the status says so.
+                Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable && !is_audit => {}
                 Err(error) => {
                     let remedy = "no other program may have this port on all addresses";
                     problem = Some(format!("cannot listen on {gateway}:{DNS_SERVER_PORT}: {error}; {remedy}"));
@@ -228,11 +231,11 @@ pub(super) async fn serve_all(networks: &Networks, host: &Host, mut inherited: B
         }
         inherited.retain(|gateway, _| networks.view().networks.iter().any(|local| local.gateway == *gateway));
         networks.names.send_replace(Progress { ready: handles.keys().copied().collect(), problem, is_clean: true });
-        tokio::select! {
-            Some(_) = servers.next() => {}
-            _ = networks.wait_for_status(|now| named_gateways(now) != wanted) => {}
-            () = sleep(AUDIT_INTERVAL) => {}
-        }
+        is_audit = tokio::select! {
+            Some(_) = servers.next() => false,
+            _ = networks.wait_for_status(|now| named_gateways(now) != wanted) => false,
+            () = sleep(AUDIT_INTERVAL) => true,
+        };
     }
 }
 
