@@ -146,6 +146,7 @@ impl Source {
             Self::Directory { root, owner } => {
                 let mut packer = Packer {
                     archive: Builder::new(&mut output),
+                    root: root.canonicalize().map_err(named(&root))?,
                     owner,
                     first_names: HashMap::new(),
                     versions: Vec::new(),
@@ -289,6 +290,8 @@ fn changed(path: &Path) -> io::Error {
 
 struct Packer<W: Write> {
     archive: Builder<W>,
+    /// The imported directory, by a path without links.
+    root: PathBuf,
     owner: Option<(u32, u32)>,
     /// The first name of each file that has several, by its device and its inode.
     first_names: HashMap<(u64, u64), PathBuf>,
@@ -333,6 +336,16 @@ impl<W: Write> Packer<W> {
             }
         } else if found.is_symlink() {
             let target = path.read_link().map_err(named(path))?;
+            if let Ok(real) = path.canonicalize()
+                && real.is_dir()
+                && !real.starts_with(&self.root)
+            {
+                print_stderr(&format!(
+                    "warning: {} is imported as a link, without the files of {}",
+                    path.display(),
+                    real.display()
+                ));
+            }
             append_symlink(&mut self.archive, &mut header, name, target.as_os_str().as_encoded_bytes())?;
         } else if !found.is_file() {
             print_stderr(&format!("warning: {} is a socket, a pipe or a device, and is left out", path.display()));
@@ -408,6 +421,7 @@ mod tests {
             std::fs::write(dir.path().join("old"), "").expect("written");
             let mut packer = Packer {
                 archive: Builder::new(io::sink()),
+                root: dir.path().into(),
                 owner: None,
                 first_names: HashMap::new(),
                 versions: Vec::new(),
