@@ -10,6 +10,7 @@ mod events;
 mod exec;
 mod former_users;
 mod images;
+mod mounted_paths;
 pub(crate) mod networks;
 mod options;
 mod pauses;

@@ -14,7 +14,7 @@ use super::container::{inspect, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
-use super::{DockerRuntime, pauses, pins, volume_records, volumes};
+use super::{DockerRuntime, mounted_paths, pauses, pins, volume_records, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
 
 /// Time after which paths are compared without their links, since one may be on a server that hangs.
@@ -94,25 +94,6 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
     }
 }
 
-/// Returns [`VolumeUser::inner_mounts`] for the volume with this name and directory.
-fn inner_mounts(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
-    let path_in_volume = |inner: &MountPoint| {
-        let target = Path::new(inner.destination.as_deref()?);
-        let (outer, rest) = target.ancestors().skip(1).find_map(|parent| {
-            let outer = mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?;
-            Some((outer, target.strip_prefix(parent).ok()?))
-        })?;
-        let path = if outer.name.as_deref() == Some(name) {
-            rest.to_owned()
-        } else {
-            // A subpath is mounted by its path on the node.
-            Path::new(outer.source.as_deref()?).strip_prefix(dir?).ok()?.join(rest)
-        };
-        (outer.rw == Some(false) && path.iter().all(|part| part != "..")).then_some(path)
-    };
-    mounts.iter().filter_map(path_in_volume).collect()
-}
-
 #[async_trait::async_trait]
 impl VolumeData for DockerRuntime {
     async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error> {
@@ -188,7 +169,8 @@ impl VolumeData for DockerRuntime {
             let can_write = has_mount(&container, |mount| is_of_volume(mount) && mount.rw != Some(false));
             let is_by_path = !has_mount(&container, has_name);
             let dir = volume.as_ref().and_then(volume_records::plain_dir);
-            let inner_mounts = inner_mounts(container.mounts.as_deref().unwrap_or_default(), name, dir);
+            let inner_mounts =
+                mounted_paths::below_read_only(container.mounts.as_deref().unwrap_or_default(), name, dir);
             VolumeUser { can_write, is_by_path, inner_mounts, ..user(self, container) }
         };
         Ok(listed.into_iter().map(describe).collect())

@@ -3,14 +3,14 @@
 //! Docker does the work, so links are resolved inside that container, and a rootless daemon maps the owners. Docker cannot delete
 //! a file. The agent does that itself, if it can reach the volume's directory.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, HostConfig, Mount};
+use bollard::models::{ContainerCreateBody, ContainerSummaryStateEnum, HostConfig, Mount};
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
 use goat_core::model::{self, FailureReason};
@@ -24,8 +24,9 @@ use tracing::warn;
 
 use super::labels;
 use crate::runtime::docker::daemon::error::DockerError;
+use crate::runtime::docker::daemon::list_containers;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
-use crate::runtime::docker::{DockerRuntime, options, volumes};
+use crate::runtime::docker::{DockerRuntime, mounted_paths, options, volumes};
 use crate::runtime::{Error, LocalVolume, VolumeData};
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
@@ -67,6 +68,14 @@ pub(super) struct Tree {
     pub entries: Vec<Entry>,
     /// Whether `entries` are all that the tree has. They are not if it is too large, or has a socket, a device or a hard link.
     pub is_complete: bool,
+}
+
+/// The paths of a directory on which the mounts of tasks depend.
+#[derive(Debug, Default)]
+pub(super) struct Mounted {
+    pub running: BTreeSet<PathBuf>,
+    /// Also has those of the tasks that may start at any moment.
+    pub all: BTreeSet<PathBuf>,
 }
 
 /// An open directory. Paths are relative to it.
@@ -160,6 +169,25 @@ impl VolumeAccess<'_> {
         let Some(dir) = self.dir().await? else { return Ok(None) };
         let subpath = self.location.subpath.clone();
         tokio::task::spawn_blocking(move || Some(work(&dir, &subpath))).await.map_err(|error| self.failed(error))
+    }
+
+    pub(super) async fn mounted(&self) -> Result<Mounted, Error> {
+        use ContainerSummaryStateEnum::{CREATED, PAUSED, RUNNING};
+        let dir = self.dir().await?;
+        let mut mounted = Mounted::default();
+        for container in list_containers(self.runtime, vec![labels::node_filter(self.runtime.node)], true).await? {
+            let paths =
+                mounted_paths::all(container.mounts.as_deref().unwrap_or_default(), self.volume(), dir.as_deref());
+            for path in paths.iter().filter_map(|path| path.strip_prefix(&self.location.subpath).ok()) {
+                if matches!(container.state, Some(RUNNING | PAUSED)) {
+                    mounted.running.insert(path.to_owned());
+                }
+                if matches!(container.state, Some(RUNNING | PAUSED | CREATED)) {
+                    mounted.all.insert(path.to_owned());
+                }
+            }
+        }
+        Ok(mounted)
     }
 
     pub(super) fn container(&self) -> &str {

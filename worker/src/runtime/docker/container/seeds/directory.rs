@@ -232,17 +232,46 @@ impl<'a> Directory<'a> {
         }
         self.access.delete(plan.outcome.deleted).await?;
         let mut written = Vec::new();
+        let mut mount_points = Vec::new();
         for entry in plan.written {
             if self.change_in_place(&entry, found).await? {
                 continue;
             }
             if found.being_written.contains(&entry.path) {
                 warn!(task_id = %task, volume, path = %entry.path.display(), "a file that is open for writing stays as it is");
+            } else if found.mounted.all.contains(&entry.path) && entry.header.entry_type().is_file() {
+                mount_points.push(entry);
             } else {
                 written.push(entry);
             }
         }
-        if written.is_empty() { Ok(()) } else { self.access.write(written).await }
+        if !written.is_empty() {
+            self.access.write(written).await?;
+        }
+        for entry in mount_points {
+            self.write_mount_point(entry, found, task).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes into a file on which a task has a mount. Docker would replace the file, and so remove that mount.
+    async fn write_mount_point(&self, entry: Entry, found: &Found, task: TaskId) -> Result<(), Error> {
+        let from = found.entries.get(&entry.path).map_or(Access::DEFAULT, Access::of);
+        let copy = entry.clone();
+        let write = move |dir: &Path, subpath: &Path| {
+            inodes::overwrite(dir, &subpath.join(&copy.path), from, Access::of(&copy), &copy.data)
+        };
+        match self.access.on_node(write).await? {
+            Some(Ok(())) => Ok(()),
+            Some(Err(error)) if error.kind() == std::io::ErrorKind::StorageFull => Err(self.access.failed(error)),
+            Some(Err(_)) | None
+                if found.mounted.running.contains(&entry.path) && found.entries.contains_key(&entry.path) =>
+            {
+                warn!(task_id = %task, volume = self.access.volume(), path = %entry.path.display(), "a file below the mount of a task stays as it is");
+                Ok(())
+            }
+            Some(Err(_)) | None => self.access.write(vec![entry]).await,
+        }
     }
 
     /// Gives a file that has the entry's content its owner and mode. Returns `false` if the entry must be written.
@@ -259,6 +288,9 @@ impl<'a> Directory<'a> {
     /// Reads what a merge must know if it is executed now.
     async fn find_with_writers(&self, merge: &Merge<'_>) -> Result<Found, Error> {
         let mut found = self.find(merge.paths_to_read()).await?;
+        if !found.entries.is_empty() {
+            found.mounted = self.access.mounted().await?;
+        }
         if merge.has_writers && !found.entries.is_empty() {
             let paths: Vec<PathBuf> = found.entries.keys().cloned().collect();
             let search = move |dir: &Path, subpath: &Path| inodes::being_written(dir, subpath, &paths);

@@ -32,16 +32,30 @@ fn locate(dir: &Path, path: &Path) -> io::Result<(File, Metadata)> {
 /// Changes the owner and the mode of a file, which Docker has reported as `from`.
 pub(super) fn set_access(dir: &Path, path: &Path, from: Access, to: Access) -> io::Result<()> {
     let (file, metadata) = locate(dir, path)?;
-    let handle = format!("/proc/self/fd/{}", file.as_raw_fd());
+    change_access(&handle_of(&file), &metadata, from, to)
+}
+
+/// Like [`set_access`], and then replaces the content.
+pub(super) fn overwrite(dir: &Path, path: &Path, from: Access, to: Access, data: &[u8]) -> io::Result<()> {
+    let (file, metadata) = locate(dir, path)?;
+    change_access(&handle_of(&file), &metadata, from, to)?;
+    fs::write(handle_of(&file), data)
+}
+
+fn handle_of(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+fn change_access(handle: &str, metadata: &Metadata, from: Access, to: Access) -> io::Result<()> {
     if from.owner != to.owner {
         // Only the daemon knows how it maps owners.
         if from.owner != (u64::from(metadata.uid()), u64::from(metadata.gid())) {
             return Err(io::ErrorKind::Unsupported.into());
         }
         let id = |number: u64| u32::try_from(number).map_err(io::Error::other);
-        std::os::unix::fs::chown(&handle, Some(id(to.owner.0)?), Some(id(to.owner.1)?))?;
+        std::os::unix::fs::chown(handle, Some(id(to.owner.0)?), Some(id(to.owner.1)?))?;
     }
-    fs::set_permissions(&handle, Permissions::from_mode(to.mode & 0o1777))
+    fs::set_permissions(handle, Permissions::from_mode(to.mode & 0o1777))
 }
 
 /// Returns those of the paths below `subpath` that a visible process has open for writing.

@@ -7,6 +7,7 @@
 //! | new, or other content or type | missing, or as it was sent | it is written |
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
 //! | new, or other content or type | open for writing, and changed or only borrowed | none: the next merge tries again |
+//! | another type, or taken back | a running task has a mount there | none |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -17,7 +18,7 @@ use std::path::{Path, PathBuf};
 use goat_core::model::file::is_narrowed_by_checkout;
 
 use super::list::{Access, Intent, List, Node, Nodes, Outcome, Seed};
-use crate::runtime::docker::container::volume_access::is_inside;
+use crate::runtime::docker::container::volume_access::{Mounted, is_inside};
 use crate::task::archive::Entry;
 
 static NOTHING_SENT: Nodes = Nodes::new();
@@ -30,9 +31,15 @@ pub(super) struct Found {
     pub incomplete: BTreeSet<PathBuf>,
     /// The files that a program has open for writing. They are neither replaced nor deleted.
     pub being_written: BTreeSet<PathBuf>,
+    pub mounted: Mounted,
 }
 
 impl Found {
+    /// Whether the deletion of a path would take a mount from a running task.
+    fn bears_mount(&self, path: &Path) -> bool {
+        self.mounted.running.iter().any(|mounted| mounted.starts_with(path))
+    }
+
     /// Returns the entry at a path, and those below it.
     fn tree<'a>(&'a self, root: &'a Path) -> impl Iterator<Item = &'a Entry> {
         let later = self.entries.range::<Path, _>((Bound::Included(root), Bound::Unbounded));
@@ -211,7 +218,8 @@ impl<'a> Merge<'a> {
         }
 
         // The project's content replaces the present one, of which nothing may be lost.
-        if !self.set_aside(path, found, plan) {
+        let is_in_place = present.header.entry_type().is_file() && wanted.header.entry_type().is_file();
+        if (found.bears_mount(path) && !is_in_place) || !self.set_aside(path, found, plan) {
             plan.outcome.skipped.insert(path.clone());
             return None;
         }
@@ -267,7 +275,7 @@ impl<'a> Merge<'a> {
         let Some(present) = found.entries.get(path) else { return };
         // A directory is deleted only if it has become empty. One that a file replaces was examined with that file.
         let is_gone = plan.written.iter().any(|entry| !is_dir(entry) && path.starts_with(&entry.path));
-        if !is_gone && (is_dir(present) || self.set_aside(path, found, plan)) {
+        if !is_gone && !found.bears_mount(path) && (is_dir(present) || self.set_aside(path, found, plan)) {
             plan.replaced.push(present.clone());
             plan.outcome.deleted.push(path.to_owned());
         }
@@ -293,12 +301,18 @@ impl<'a> Merge<'a> {
         self.sent(&entry.path).is_some_and(|sent| sent.has_content_of(&Node::of(entry)))
     }
 
+    /// Whether an entry is like the empty file that Docker creates for the mount of a file.
+    fn is_placeholder(&self, entry: &Entry) -> bool {
+        let is_empty_file = entry.header.entry_type().is_file() && entry.data.is_empty();
+        is_empty_file && Access::of(entry).owner == Access::DEFAULT.owner && self.sent(&entry.path).is_none()
+    }
+
     /// Keeps the program's version of a path, if it has one. Returns `false` if that is not possible.
     fn set_aside(&self, path: &Path, found: &Found, plan: &mut Plan) -> bool {
         // A copy of an open file would lack the writes that follow.
         let is_complete =
             !found.incomplete.contains(path) && !found.being_written.iter().any(|it| it.starts_with(path));
-        if is_complete && found.tree(path).all(|entry| self.is_as_sent(entry)) {
+        if is_complete && found.tree(path).all(|entry| self.is_as_sent(entry) || self.is_placeholder(entry)) {
             return true;
         }
         plan.conflicts.push(path.to_owned());

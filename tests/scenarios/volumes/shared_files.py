@@ -1,0 +1,52 @@
+"""Sent directories that several services, stacks or imports fill."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import Cluster
+from support.programs import expect
+from support.projects import project_cluster
+from support.sent_project import Project, service
+
+pytestmark = pytest.mark.docker
+
+WRITER = service("./src:/app")
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(shared_cluster: Cluster) -> Project:
+    """Has a service that has received the file `code`."""
+    shared_cluster.remove_services()
+    shared_cluster.remove_volumes()
+    project = Project(shared_cluster)
+    project.write("src/code", "first")
+    project.define(web=WRITER)
+    project.apply()
+    return project
+
+
+def test_a_merge_leaves_the_mount_of_another_task_on_its_file(project: Project) -> None:
+    project.write("own", "own")
+    project.define(web=WRITER, other=service("./src:/app", "./own:/app/config"))
+    project.apply()
+    for content in ["default", "later"]:
+        project.write("src/config", content)
+        assert "warning" not in project.apply()
+        assert [project.inside(name, "cat /app/config") for name in ["web", "other"]] == [content, "own"]
+
+
+def test_a_rollback_leaves_the_directory_that_another_task_has_mounted(project: Project) -> None:
+    project.write("src/static/style", "red")
+    project.apply()
+    project.define(web=WRITER, front=service("./src/static:/static:ro"))
+    project.apply()
+    project.change("rollback", "web")
+    project.apply()
+    assert project.inside("front", "cat /static/style") == "red"

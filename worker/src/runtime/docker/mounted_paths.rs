@@ -1,0 +1,41 @@
+//! The paths in a volume on which the mounts of a container depend. Linux detaches a mount if another namespace deletes or replaces its
+//! mount point (mount_namespaces(7)), and a mounted directory that was deleted stays empty.
+
+use std::path::{Path, PathBuf};
+
+use bollard::models::MountPoint;
+
+/// Returns the part of the volume with this name and directory that a mount shows.
+fn source_in_volume<'a>(mount: &'a MountPoint, name: &str, dir: Option<&Path>) -> Option<&'a Path> {
+    if mount.name.as_deref() == Some(name) {
+        return Some(Path::new(""));
+    }
+    // A subpath is mounted by its path on the node.
+    Path::new(mount.source.as_deref()?).strip_prefix(dir?).ok()
+}
+
+/// Returns the mount points in the volume, each with the mount around it.
+fn mount_points<'a>(mounts: &'a [MountPoint], name: &str, dir: Option<&Path>) -> Vec<(PathBuf, &'a MountPoint)> {
+    let path_in_volume = |inner: &MountPoint| {
+        let target = Path::new(inner.destination.as_deref()?);
+        let (outer, rest) = target.ancestors().skip(1).find_map(|parent| {
+            let outer = mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?;
+            Some((outer, target.strip_prefix(parent).ok()?))
+        })?;
+        let path = source_in_volume(outer, name, dir)?.join(rest);
+        path.iter().all(|part| part != "..").then_some((path, outer))
+    };
+    mounts.iter().filter_map(path_in_volume).collect()
+}
+
+/// Returns the mount points that Docker could not create again.
+pub(super) fn below_read_only(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
+    let points = mount_points(mounts, name, dir).into_iter();
+    points.filter(|(_, outer)| outer.rw == Some(false)).map(|(path, _)| path).collect()
+}
+
+/// Returns the mount points, and the parts that are mounted.
+pub(super) fn all(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
+    let sources = mounts.iter().filter_map(|mount| source_in_volume(mount, name, dir)).map(Path::to_owned);
+    mount_points(mounts, name, dir).into_iter().map(|(path, _)| path).chain(sources).collect()
+}
