@@ -132,9 +132,12 @@ impl Revision {
 }
 
 /// The spec that brings files. Its version orders it among those of all services of one cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub cluster: Option<ClusterId>,
+    /// A restore or an import can bring the list of another volume, whose specs are of another project.
+    #[serde(default)]
+    pub volume: String,
     pub spec_version: u64,
 }
 
@@ -195,6 +198,8 @@ impl Seed {
             file.mode,
             Hash::of(bytes).to_string()
         );
+        let mount = request.spec.mounts.iter().find(|mount| mount.target == file.target);
+        let volume = mount.map(|mount| request.source_of(mount)).unwrap_or_default();
         Ok(Self {
             revision: Revision::new(Some(name), &hashes_of(&nodes_of(&entries))),
             entries,
@@ -202,7 +207,7 @@ impl Seed {
             is_first_fill,
             is_update: request.updated_archives.contains(&file.target),
             is_supplement: false,
-            origin: Origin { cluster: request.cluster, spec_version: request.meta.spec_version },
+            origin: Origin { cluster: request.cluster, volume, spec_version: request.meta.spec_version },
             service: request.meta.service.clone(),
             slot: format!("{}.{}", request.meta.service, request.meta.slot),
             service_id: request.meta.service_id.to_string(),
@@ -384,8 +389,9 @@ impl List {
 
     /// Whether another service has brought later versions of the seed's files. After a restore, the slots do not show that.
     pub(super) fn supersedes(&self, seed: &Seed) -> bool {
-        let is_earlier =
-            seed.origin.cluster == self.origin.cluster && seed.origin.spec_version < self.origin.spec_version;
+        let is_earlier = seed.origin.cluster == self.origin.cluster
+            && seed.origin.volume == self.origin.volume
+            && seed.origin.spec_version < self.origin.spec_version;
         if !is_earlier || seed.is_update || seed.is_first_fill || self.open.is_some() {
             return false;
         }
@@ -496,8 +502,8 @@ impl List {
             });
             next.history.drain(..next.history.len().saturating_sub(MAX_HISTORY));
         }
-        if self.revision.digest != seed.revision.digest {
-            next.origin = seed.origin;
+        if self.revision.digest != seed.revision.digest || self.origin.volume != seed.origin.volume {
+            next.origin = seed.origin.clone();
         }
         next.with_slot(seed)
     }

@@ -190,6 +190,9 @@ fn after_a_restore_only_a_rollback_brings_earlier_files() {
     assert!(!list.supersedes(&of("web", "a=2", 20)), "a rollback");
     assert!(!list.supersedes(&of("admin", "a=4", 40)), "an update at 0 replicas");
     assert!(!list.supersedes(&of("admin", "a=3 b=1", 29)), "another part");
+    let mut staging = of("admin", "a=2", 21);
+    staging.origin.volume = "staging".into();
+    assert!(!list.supersedes(&staging), "a restore into another volume");
     assert!(list.with_slot(&of("admin", "a=2", 21)).is_restart(&of("admin", "a=2", 50)));
 }
 
