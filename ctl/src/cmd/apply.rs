@@ -61,8 +61,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let mut stack = project::load(context, &args).await?;
     let (mut current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
     let builds = Builds::plan(context, &mut stack, &current, &args).await?;
-    sent_files::keep_unchanged(context, &mut stack).await?;
-    let files = versions::choose(context, &mut stack).await?;
+    let files = choose_files(context, &mut stack).await?;
     let mut planned = make_plan(&stack, &current, &args, &mut resolver).await?;
     writers::check(context, &planned, &current).await?;
     resolver.report();
@@ -126,6 +125,13 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let hint = format!("{} services were changed; repeat the command", progress.applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
+}
+
+/// Gives the stack the names of its files in the cluster. Returns those that must be sent.
+async fn choose_files(context: &CommandContext, stack: &mut Stack) -> Result<Vec<versions::NewFile>, Failure> {
+    let overtaken = sent_files::overtaken_archives(&context.client, stack).await;
+    sent_files::keep_unchanged(context, stack, &overtaken).await?;
+    versions::choose(context, stack, &overtaken).await
 }
 
 /// Corrects a refusal that has come in the middle of a rollout.

@@ -50,3 +50,15 @@ def test_a_rollback_leaves_the_directory_that_another_task_has_mounted(project: 
     project.change("rollback", "web")
     project.apply()
     assert project.inside("front", "cat /static/style") == "red"
+
+
+def test_apply_brings_back_the_files_that_another_service_has_replaced(project: Project) -> None:
+    project.write("src/code", "broken")
+    project.define(queue=service("./src:/app:rw"))
+    project.apply("--force")
+    assert project.inside("web", "cat /app/code") == "broken"
+    project.write("src/code", "first")
+    project.define(web=WRITER)
+    expect(project.apply("--prune"), "gets from src: code")
+    assert project.inside("web", "cat /app/code") == "first"
+    expect(project.apply(), "nothing to do")

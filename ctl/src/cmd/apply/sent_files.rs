@@ -9,7 +9,7 @@ use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by
 use goat_core::model::text::fetch_command;
 use goat_core::model::{FileKind, Mode, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ArchivePart, CopyFromRequest, GetTaskRequest};
+use goat_proto::v1::{ArchivePart, CopyFromRequest, GetServiceRequest, GetTaskRequest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -35,10 +35,13 @@ struct List {
     sent: BTreeMap<PathBuf, Listed>,
     /// The paths that the last merges have set aside, each with its new place.
     kept: BTreeMap<PathBuf, PathBuf>,
+    /// A merge that may still be undone.
+    open: Option<serde::de::IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]
 struct Listed {
+    hash: Option<String>,
     access: Option<ListedAccess>,
 }
 
@@ -100,6 +103,11 @@ impl List {
                 warn_about_kept(service, target, path, place);
             }
         }
+    }
+
+    /// Returns the hash with which a file was last received, also if a later archive has lacked it.
+    fn hash_of(&self, path: &Path) -> Option<&String> {
+        self.hashes.get(path).or_else(|| self.sent.get(path)?.hash.as_ref())
     }
 
     fn has_content(&self, path: &Path, file: &PackedFile) -> bool {
@@ -179,10 +187,48 @@ pub async fn report_displaced(client: &Client, volume: &str) {
     }
 }
 
-/// Replaces each archive with the one that its service has, if both stand for the same project.
-pub async fn keep_unchanged(context: &CommandContext, stack: &mut Stack) -> Result<(), Failure> {
+/// Returns the archives whose volumes have since received other versions of their files, as from a service of a failed release.
+/// A task merges each archive once, so they must be sent again.
+pub async fn overtaken_archives(client: &Client, stack: &Stack) -> BTreeSet<String> {
+    let mut overtaken = BTreeSet::new();
     let mut compared = BTreeSet::new();
     for directory in &stack.sent_directories {
+        let Some(current) = directory.current.as_ref().filter(|it| !compared.contains(&it.name)) else { continue };
+        if runs_present_spec(client, &directory.service).await != Some(true) {
+            continue;
+        }
+        let Some(list) = List::fetch(client, &directory.service, &directory.target).await else { continue };
+        compared.insert(&current.name);
+        let differs = |(path, file): (&PathBuf, &PackedFile)| {
+            list.hash_of(path).zip(file.hash.as_ref()).is_some_and(|(received, wanted)| received != wanted)
+        };
+        if list.open.is_none() && directory.files.iter().any(differs) {
+            overtaken.insert(current.name.clone());
+        }
+    }
+    overtaken
+}
+
+/// Whether a service's first replica has had its merge. `None` if that is not known.
+async fn runs_present_spec(client: &Client, service: &str) -> Option<bool> {
+    let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
+    let task = client.unary(request, Control::get_task).await.ok()?.task?;
+    let request = GetServiceRequest { reference: service.into(), ..GetServiceRequest::default() };
+    let present = client.unary(request, Control::get_service).await.ok()?;
+    Some(task.spec_version == present.spec_version && task.started_at_ms.is_some())
+}
+
+/// Replaces each archive with the one that its service has, if both stand for the same project.
+pub async fn keep_unchanged(
+    context: &CommandContext,
+    stack: &mut Stack,
+    overtaken: &BTreeSet<String>,
+) -> Result<(), Failure> {
+    let mut compared = BTreeSet::new();
+    for directory in &stack.sent_directories {
+        if directory.current.as_ref().is_some_and(|it| overtaken.contains(&it.name)) {
+            continue;
+        }
         let Some(current) = directory.current.as_ref().filter(|_| compared.insert(&directory.archive)) else {
             continue;
         };
@@ -347,11 +393,13 @@ impl SentFiles {
             let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else { continue };
             let target = &archive.target;
             after.warn_about_kept_since(before.as_ref(), service, target);
-            for (path, _) in
-                directory.files.iter().filter(|(path, file)| file.hash.is_some() && !after.has_content(path, file))
+            for (path, _) in directory
+                .files
+                .iter()
+                .filter(|(path, file)| file.hash.is_some() && after.hash_of(path) != file.hash.as_ref())
             {
                 print_stderr(&format!(
-                    "warning: {service} has not received {target}/{}, since its own version there is open for writing or cannot be set aside; move it away",
+                    "warning: {service} has not received {target}/{}, since its own version there is open for writing or cannot be set aside; move it away, and repeat the command",
                     path.display()
                 ));
             }

@@ -21,7 +21,12 @@ pub struct NewFile {
 }
 
 /// Gives the services the names of the versions with the project's contents. Returns those that do not exist yet.
-pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<NewFile>, Failure> {
+/// An `overtaken` archive gets a new version with the same content.
+pub async fn choose(
+    context: &CommandContext,
+    stack: &mut Stack,
+    overtaken: &BTreeSet<String>,
+) -> Result<Vec<NewFile>, Failure> {
     let (mut missing, mut listed, mut names) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
     let used: BTreeSet<_> = used_files(stack).map(|(kind, name)| (kind, name.clone())).collect();
     for wanted @ StackFile { kind, name: base, data, .. } in &stack.files {
@@ -37,6 +42,7 @@ pub async fn choose(context: &CommandContext, stack: &mut Stack) -> Result<Vec<N
                 found = Some(stored.name.clone());
             }
         }
+        let found = found.filter(|name| wanted.path.is_none() || !overtaken.contains(name));
         let is_foreign =
             |(number, stored): &(u64, &FileInfo)| *number == 1 && stored.labels.get(STACK_LABEL) != Some(&stack.name);
         if found.is_none() && wanted.path.is_none() && versions.iter().any(is_foreign) {
