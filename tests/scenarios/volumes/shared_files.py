@@ -62,3 +62,10 @@ def test_apply_brings_back_the_files_that_another_service_has_replaced(project: 
     expect(project.apply("--prune"), "gets from src: code")
     assert project.inside("web", "cat /app/code") == "first"
     expect(project.apply(), "nothing to do")
+
+
+def test_an_import_names_the_files_that_hide_those_of_the_project(project: Project) -> None:
+    source = project.write("old/code", "imported").parent
+    ended = project.cluster.attempt("volume", "import", "app__copy.src", source, "--force", "--monitor", "0")
+    expect(ended.stderr, "had already: code")
+    assert project.inside("web", "cat /app/code") == "imported"

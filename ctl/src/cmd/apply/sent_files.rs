@@ -35,6 +35,8 @@ struct List {
     sent: BTreeMap<PathBuf, Listed>,
     /// The paths that the last merges have set aside, each with its new place.
     kept: BTreeMap<PathBuf, PathBuf>,
+    /// The paths that had other content before the first merge, and have kept it.
+    left: Vec<PathBuf>,
     /// A merge that may still be undone.
     open: Option<serde::de::IgnoredAny>,
 }
@@ -97,6 +99,18 @@ impl List {
         None
     }
 
+    fn warn_about_left(&self, service: &str, target: &str) {
+        if self.left.is_empty() {
+            return;
+        }
+        let names = Vec::from_iter(self.left.iter().map(|path| path.display().to_string()));
+        print_stderr(&format!(
+            "warning: {service} has not received the project's version of files that {target} had already: {}; unless you have done so, \
+             copy those that it needs with `goatctl cp`, and restart it",
+            shown(&names, MAX_SHOWN)
+        ));
+    }
+
     fn warn_about_kept_since(&self, before: Option<&Self>, service: &str, target: &str) {
         for (path, place) in &self.kept {
             if before.is_none_or(|before| before.kept.get(path) != Some(place)) {
@@ -138,6 +152,13 @@ impl List {
     }
 }
 
+fn shown(names: &[String], most: usize) -> String {
+    let (first, rest) = names.split_at(names.len().min(most));
+    let more = if rest.is_empty() { String::new() } else { format!(", and {} more", rest.len()) };
+    // A task can write any name into its list.
+    format!("{}{more}", first.join(", ").replace(char::is_control, "?"))
+}
+
 fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
     let (path, place) = (path.display(), place.display());
     let fetch = fetch_command(&format!("{service}.1"), &format!("{target}/{place}"));
@@ -155,6 +176,7 @@ pub async fn report_kept_at_start(client: &Client, service: &str, target: &str) 
         return false;
     };
     let Some(list) = List::fetch(client, service, target).await else { return false };
+    list.warn_about_left(service, target);
     // Earlier tasks have set the others aside.
     for (path, place) in list.kept.iter().filter(|(_, place)| place.iter().any(|part| *part == *task.id)) {
         warn_about_kept(service, target, path, place);
@@ -341,12 +363,7 @@ impl SentFiles {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        let shown = |names: &[String]| {
-            let (first, rest) = names.split_at(names.len().min(self.max_shown));
-            let more = if rest.is_empty() { String::new() } else { format!(", and {} more", rest.len()) };
-            // A task can write any name into its list.
-            format!("{}{more}", first.join(", ").replace(char::is_control, "?"))
-        };
+        let shown = |names: &[String]| shown(names, self.max_shown);
         let mut lines = Vec::new();
         for Change { directory: SentDirectory { path, volume, current, .. }, before, written, removed, .. } in
             &self.changes
@@ -392,6 +409,7 @@ impl SentFiles {
         for Change { directory, writers, before, .. } in &self.changes {
             let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else { continue };
             let target = &archive.target;
+            after.warn_about_left(service, target);
             after.warn_about_kept_since(before.as_ref(), service, target);
             for (path, _) in directory
                 .files

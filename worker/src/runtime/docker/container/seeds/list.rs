@@ -275,6 +275,8 @@ pub(super) struct Outcome {
     pub kept: BTreeMap<PathBuf, PathBuf>,
     /// The paths that did not get the project's change.
     pub skipped: BTreeSet<PathBuf>,
+    /// The paths that keep another content than the project's, since a volume without a list has only data.
+    pub left: Vec<PathBuf>,
 }
 
 /// A merge that a rollback can take back.
@@ -332,6 +334,9 @@ pub(super) struct List {
     /// The paths that the merges of this revision have set aside, each with its new place. goatctl reports them.
     #[serde(default)]
     kept: BTreeMap<PathBuf, PathBuf>,
+    /// [`Outcome::left`] of this revision. goatctl reports them.
+    #[serde(default)]
+    left: Vec<PathBuf>,
     /// Outlives the undoing of a loan, since a step that has completed does not run again for the same files.
     #[serde(default)]
     pub prepared: BTreeMap<PathBuf, Prepared>,
@@ -478,7 +483,9 @@ impl List {
             Self { revision: seed.revision.clone(), open: None, is_first_fill: seed.is_first_fill, ..self.clone() };
         if self.revision != seed.revision {
             next.kept.clear();
+            next.left.clear();
         }
+        next.left.extend(outcome.left.clone());
         next.kept.extend(outcome.kept.clone());
         next.sent.values_mut().for_each(|node| node.is_retired = true);
         next.sent.retain(|path, _| !outcome.deleted.contains(path));

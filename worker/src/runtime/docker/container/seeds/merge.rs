@@ -205,6 +205,9 @@ impl<'a> Merge<'a> {
         let is_complete = is_dir(present) && is_dir(wanted) || !found.incomplete.contains(path);
         let is_right = is_complete && Node::of(present).has_content_of(&Node::of(wanted));
         if is_right || !is_needed || self.sent.is_none() {
+            if self.sent.is_none() && !is_right {
+                plan.outcome.left.push(path.clone());
+            }
             let access = self.access(wanted, present, is_right);
             if access == Access::of(present) || present.header.entry_type() != wanted.header.entry_type() {
                 return None;
