@@ -213,6 +213,10 @@ impl<'a> Packer<'a> {
                 self.packed.ignored.push(path);
                 continue;
             }
+            // The list of a volume's files is JSON.
+            if self.selection.is_writable && name.to_str().is_none() {
+                return Err(named(&path, io::Error::other("its name is not UTF-8; rename it")));
+            }
             let Some((kind, access, data)) = self.read(&path).map_err(|error| named(&path, error))? else { continue };
             self.add(&path, kind, access, &data)?;
             if kind.is_dir() && !hollow.contains(&path) {

@@ -69,3 +69,9 @@ def test_an_import_names_the_files_that_hide_those_of_the_project(project: Proje
     ended = project.cluster.attempt("volume", "import", "app__copy.src", source, "--force", "--monitor", "0")
     expect(ended.stderr, "had already: code")
     assert project.inside("web", "cat /app/code") == "imported"
+
+
+def test_a_name_that_no_node_can_list_is_refused_before_a_task_stops(project: Project) -> None:
+    project.write("src/caf\udce9", "")
+    expect(project.refusal(), "not UTF-8")
+    assert project.inside("web", "cat /app/code") == "first"
