@@ -10,6 +10,7 @@ mod builds;
 mod check;
 pub(super) mod data;
 mod default_network;
+mod dropped_files;
 mod findings;
 mod image_volumes;
 mod mounts;
@@ -78,6 +79,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;
     findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, &current, args.dry_run).await?;
+    dropped_files::warn(&context.client, &stack, &current).await;
     let additions = Additions { networks, files, volumes, backups, sent, preview };
     let (is_quiet, mut progress) = (args.wait.wait.quiet, Progress::default());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();

@@ -75,3 +75,12 @@ def test_a_name_that_no_node_can_list_is_refused_before_a_task_stops(project: Pr
     project.write("src/caf\udce9", "")
     expect(project.refusal(), "not UTF-8")
     assert project.inside("web", "cat /app/code") == "first"
+
+
+def test_the_plan_names_a_key_that_the_checkout_lacks(project: Project) -> None:
+    project.define(web=WRITER, front=service("./certs:/certs:ro"))
+    project.write("certs/README", "")
+    key = project.write("certs/key.pem", "key")
+    project.apply()
+    key.unlink()
+    expect(project.apply("--dry-run"), "this checkout lacks: key.pem")

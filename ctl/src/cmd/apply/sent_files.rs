@@ -24,7 +24,7 @@ use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
 
 /// Files of a directory that a real run names. A dry run names all.
-const MAX_SHOWN: usize = 20;
+pub(super) const MAX_SHOWN: usize = 20;
 
 /// The parts of a volume's list that matter here. The worker owns its format.
 #[derive(Debug, Default, Deserialize)]
@@ -70,18 +70,24 @@ fn writers_of<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, volume: &str) ->
     writers
 }
 
+/// Returns a small file or directory of a service's first replica, as a tar archive.
+pub(super) async fn fetch_archive(client: &Client, service: &str, path: &str) -> Option<Vec<u8>> {
+    let task = format!("{service}.1");
+    find_task(client, &task).await.ok()?;
+    let request = CopyFromRequest { task, path: path.into() };
+    let mut archive = Vec::new();
+    let store = |part: ArchivePart| {
+        archive.extend_from_slice(&part.data);
+        if archive.len() > MAX_UNPACKED_BYTES { Err(Failure::failed("it is too large")) } else { Ok(()) }
+    };
+    let download = client.download(request, TaskOperationsClient::copy_from, store);
+    tokio::time::timeout(client.timeout(), download).await.ok()?.ok()?;
+    Some(archive)
+}
+
 impl List {
     async fn fetch(client: &Client, service: &str, target: &str) -> Option<Self> {
-        let task = format!("{service}.1");
-        find_task(client, &task).await.ok()?;
-        let request = CopyFromRequest { task, path: format!("{target}/{SENT_FILES_LIST}") };
-        let mut archive = Vec::new();
-        let store = |part: ArchivePart| {
-            archive.extend_from_slice(&part.data);
-            if archive.len() > MAX_UNPACKED_BYTES { Err(Failure::failed("the list is too large")) } else { Ok(()) }
-        };
-        let download = client.download(request, TaskOperationsClient::copy_from, store);
-        tokio::time::timeout(client.timeout(), download).await.ok()?.ok()?;
+        let archive = fetch_archive(client, service, &format!("{target}/{SENT_FILES_LIST}")).await?;
         let mut text = String::new();
         tar::Archive::new(&archive[..]).entries().ok()?.next()?.ok()?.read_to_string(&mut text).ok()?;
         let mut hashes: BTreeMap<PathBuf, String> = serde_json::from_str(&text).ok()?;
@@ -152,7 +158,7 @@ impl List {
     }
 }
 
-fn shown(names: &[String], most: usize) -> String {
+pub(super) fn shown(names: &[String], most: usize) -> String {
     let (first, rest) = names.split_at(names.len().min(most));
     let more = if rest.is_empty() { String::new() } else { format!(", and {} more", rest.len()) };
     // A task can write any name into its list.
