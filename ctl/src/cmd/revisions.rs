@@ -9,7 +9,8 @@ use goat_proto::v1::{ListRevisionsRequest, Revision, RollBackServiceRequest, Ser
 use serde::Serialize;
 use serde_json::json;
 
-use super::service::{converge, name_or_reference};
+use super::apply::sent_files;
+use super::service::{converge, get, name_or_reference};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -29,7 +30,14 @@ pub async fn roll_back(
     let request =
         RollBackServiceRequest { request_id: new_request_id(), reference: reference.clone(), revision, message };
     let reply = context.client.unary(request, Control::roll_back_service).await.map_err(with_option_names)?;
-    converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Rollback, flags)).await
+    converge(context, &reply, name_or_reference(&reply.name, &reference), (ChangeKind::Rollback, flags)).await?;
+    if !flags.wait.detach
+        && let Ok(service) = get(context, reference, &ReadFlags { stale: false }).await
+        && let Ok(spec) = spec_of(service.spec.as_ref())
+    {
+        sent_files::report_start(&context.client, &spec).await;
+    }
+    Ok(())
 }
 
 pub async fn pause(context: &CommandContext, reference: String) -> Result<(), Failure> {

@@ -10,7 +10,6 @@ use super::{changed_mounts, last_output, run_args, second_writers};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
-use crate::compose::archive_at;
 use crate::describe::{port_text, revision_text, spec_page};
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::option_names::with_option_names;
@@ -81,9 +80,7 @@ pub async fn scale(
     let has_started =
         |spec: &ServiceSpec| replicas > 0 && !flags.wait.detach && spec.mode == Mode::Replicated { replicas: 0 };
     if let Some(spec) = before.filter(has_started) {
-        for mount in spec.mounts.iter().filter(|mount| !mount.read_only && archive_at(&spec, &mount.target).is_some()) {
-            sent_files::report_kept_at_start(&context.client, &spec.name, &mount.target).await;
-        }
+        sent_files::report_start(&context.client, &spec).await;
     }
     Ok(())
 }

@@ -84,3 +84,10 @@ def test_the_plan_names_a_key_that_the_checkout_lacks(project: Project) -> None:
     project.apply()
     key.unlink()
     expect(project.apply("--dry-run"), "this checkout lacks: key.pem")
+
+
+def test_a_rollback_names_the_data_that_it_sets_aside(project: Project) -> None:
+    project.write("src/orders", "")
+    project.apply()
+    project.inside("web", "echo row >>/app/orders")
+    expect(project.cluster.attempt("service", "rollback", "app-web", "--monitor", "0").stderr, "/app/.goat-kept/")

@@ -176,7 +176,7 @@ fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
 }
 
 /// Warns about the files that the start of a service's first replica has set aside. Returns whether its list could be read.
-pub async fn report_kept_at_start(client: &Client, service: &str, target: &str) -> bool {
+async fn report_kept_at_start(client: &Client, service: &str, target: &str) -> bool {
     let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
     let Some(task) = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task) else {
         return false;
@@ -188,6 +188,13 @@ pub async fn report_kept_at_start(client: &Client, service: &str, target: &str) 
         warn_about_kept(service, target, path, place);
     }
     true
+}
+
+/// Does that for each directory into which the spec merges files.
+pub async fn report_start(client: &Client, spec: &ServiceSpec) {
+    for mount in spec.mounts.iter().filter(|mount| !mount.read_only && archive_at(spec, &mount.target).is_some()) {
+        report_kept_at_start(client, &spec.name, &mount.target).await;
+    }
 }
 
 /// Warns about the files of a restore or an import that those of the running revision have replaced.
