@@ -88,15 +88,24 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     let server = loading_service(&request, &volumes).unwrap_or("SERVICE").to_owned();
     let started = start(context, request, &volumes).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
-        true => failure.with_hint(format!(
-            "if the service was scaled down, scale it up until a task mounts {name}; \
-             if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
-             goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
-             goatctl service scale {server} 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
-        )),
-        false if has_target && failure.message.contains(IS_DUMP) => failure.with_hint("omit --to: a dump is loaded where its task runs"),
+        true => failure.with_hint(ways_to_a_task(&name, &server)),
+        false if has_target && failure.message.contains(IS_DUMP) => {
+            failure.with_hint("omit --to: a dump is loaded where its task runs")
+        }
         false => failure,
     })
+}
+
+/// Returns the hint for a load that has found no task.
+fn ways_to_a_task(name: &str, server: &str) -> String {
+    format!(
+        "if the service was scaled down, scale it up until a task mounts {name}; \
+         if its health check needs the data, run `goatctl service update {server} --no-health` before the restore, and \
+         `goatctl service rollback {server}` after it; \
+         if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
+         goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
+         goatctl service scale {server} 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
+    )
 }
 
 /// Returns the service that loads a dump into its own volume, if only one mounts that.
