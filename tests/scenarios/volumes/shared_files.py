@@ -1,13 +1,15 @@
-"""Sent directories that several services, stacks or imports fill."""
+"""Volumes of a project that several services, Compose or imports fill."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import Cluster
+from support.cluster import SHELL, Cluster
 from support.programs import expect
 from support.projects import project_cluster
 from support.sent_project import Project, service
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
 
@@ -91,3 +93,17 @@ def test_a_rollback_names_the_data_that_it_sets_aside(project: Project) -> None:
     project.apply()
     project.inside("web", "echo row >>/app/orders")
     expect(project.cluster.attempt("service", "rollback", "app-web", "--monitor", "0").stderr, "/app/.goat-kept/")
+
+
+def test_a_task_waits_until_compose_has_left_its_data(project: Project) -> None:
+    cluster = project.cluster
+    labels = {"com.docker.compose.project": "app", "com.docker.compose.service": "db", "com.docker.compose.container-number": "1"}
+    former = {"Image": SHELL, "Cmd": ["sleep", "600"], "Labels": labels, "HostConfig": {"Binds": ["app_rows:/data"]}}
+    cluster.docker("w1", "/containers/create?name=app-db-1", "--json", json.dumps(former))
+    cluster.docker("w1", "/containers/app-db-1/start", "-X", "POST")
+    project.write("compose.yaml", json.dumps({"services": {"db": service("rows:/data")}, "volumes": {"rows": {}}}))
+    project.apply("--detach")
+    wait_until("the task names its rival", lambda: "of Compose still writes" in str(cluster.read("service", "ps", "app-db")))
+    assert cluster.running("app-db") == []
+    cluster.docker("w1", "/containers/app-db-1?force=1", "-X", "DELETE")
+    wait_until("the task starts", lambda: cluster.running("app-db"))

@@ -4,6 +4,7 @@
 //! record of what runs; nothing else is needed to find a task again. Several workers may share a daemon: each one only
 //! lists containers with its own node id. Docker's restart policy is always `no`.
 
+mod compose_writers;
 pub(crate) mod container;
 mod daemon;
 mod events;

@@ -17,12 +17,12 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info};
 
-use super::DockerRuntime;
 use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
 use super::volume_records::{self, has_data};
+use super::{DockerRuntime, compose_writers};
 use crate::runtime::Error;
 use crate::task::StartRequest;
 
@@ -134,6 +134,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
     check_devices(runtime, request).await?;
+    compose_writers::check(runtime, request).await?;
     check_former_writers(runtime, request).await
 }
 
