@@ -67,13 +67,22 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
             spare.node_name, copy.node_name
         )
     });
+    let store = &row.settings.store;
+    let doubt = store.is_directory().then(|| {
+        format!(
+            "; but that backup is in the directory {:?} of the same machine, unless a file server has it, so keep that disk until \
+             `goatctl volume backups {volume}` lists it",
+            store.repository
+        )
+    });
     Some(format!(
         "the volume {volume} is on {}, which {}, and has a backup that is {} old; if that machine is off and will not return, \
-         run `goatctl volume restore {volume} --force{}`{}",
+         run `goatctl volume restore {volume} --force{}`{}{}",
         copy.node_name,
         if state.is_node_gone(copy.node) { "has left the cluster with it" } else { "is down" },
         rough_duration(now_ms.saturating_sub(last.at_ms)),
         if needs_command { " --load COMMAND" } else { "" },
+        doubt.unwrap_or_default(),
         newer.unwrap_or_default()
     ))
 }

@@ -45,7 +45,9 @@ fn start_empty(leader: &mut Leader) -> LifeId {
     advance_to(leader, TransferPhase::Done);
     let saved = life(leader);
     lose(leader, SOURCE);
-    assert!(warnings(leader).ends_with("run `goatctl volume restore data --force`"), "{}", warnings(leader));
+    let way_back = "run `goatctl volume restore data --force`; but that backup is in the directory \"/srv/backups\"";
+    assert!(warnings(leader).contains(way_back), "{}", warnings(leader));
+    assert!(warnings(leader).ends_with("`goatctl volume backups data` lists it"), "{}", warnings(leader));
     leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
     leader.run_workers();
     saved

@@ -5,7 +5,7 @@ use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
 use crate::client::{Control, NodeOperationsClient};
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
 
 /// Refuses to delete an earlier copy if the one that has taken its place may be lost.
 pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, home: &Volume) -> Result<(), Failure> {
@@ -59,6 +59,19 @@ pub async fn check_has_no_last_copy(context: &CommandContext, node: &str) -> Res
         check_is_not_last(context, spare, home)
             .await
             .map_err(|failure| Failure::failed(failure.message).with_hint(hint))?;
+        warn_about_store(context, spare).await;
     }
     Ok(())
+}
+
+/// A store that is a directory has not moved with its volume.
+async fn warn_about_store(context: &CommandContext, Volume { name, node, .. }: &Volume) {
+    let rows = context.client.list_backup_settings().await.map(|reply| reply.volumes).unwrap_or_default();
+    let store = rows.into_iter().find(|row| row.volume == *name).and_then(|row| row.settings?.store);
+    if let Some(store) = store.filter(|store| store.repository.starts_with('/')) {
+        print_stderr(&format!(
+            "warning: {node} may have the only backups of {name}, in {:?}; keep its disk until `goatctl volume backups {name}` lists some",
+            store.repository
+        ));
+    }
 }
