@@ -87,6 +87,7 @@ async fn receive(
 ) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
     let had_list = replaced.as_deref().is_some_and(has_list);
+    let earlier_owner = replaced.as_deref().and_then(|dir| dir.metadata().ok()).map(|root| (root.uid(), root.gid()));
     let root = dir.to_owned();
     let tree = blocking(move || {
         // An earlier agent may have left a part of the files.
@@ -118,6 +119,9 @@ async fn receive(
     if warnings.contains("Cannot ") {
         job.warn(&warnings);
     }
+    if let Some(doubt) = doubt_about(dir, earlier_owner)? {
+        job.warn(&doubt);
+    }
     // An import without files is meant to empty the volume.
     let remedy = file_search::has_entries(dir).then_some("move the files there, or add it as an empty directory");
     subpaths::check(job, order, name, dir, remedy).await?;
@@ -127,6 +131,17 @@ async fn receive(
         blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;
     }
     blocking(move || Ok(tree.sync()?)).await
+}
+
+/// Returns why tasks may be unable to use the imported files.
+fn doubt_about(dir: &Path, earlier_owner: Option<(u32, u32)>) -> std::io::Result<Option<String>> {
+    if dir.join("_data").is_dir() && dir.read_dir()?.nth(1).is_none() {
+        return Ok(Some("all files are in the directory _data; if restic has made that, import _data itself".into()));
+    }
+    let owner = dir.metadata()?.uid();
+    Ok(earlier_owner.filter(|(user, _)| ![0, owner].contains(user)).map(|(user, group)| {
+        format!("the volume belonged to the user {user}, and now to {owner}; if its tasks cannot write, import the directory with `--owner {user}:{group}`")
+    }))
 }
 
 /// Passes an archive on, without the bytes that mark its end. Fails if they are missing.
