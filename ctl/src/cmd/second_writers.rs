@@ -80,7 +80,9 @@ pub async fn warn(client: &Client, before: &ServiceSpec, spec: &ServiceSpec) {
     }
     let others = present_specs(client).await.unwrap_or_default();
     for rivals in find(client, Some(before), spec, &others).await.unwrap_or_default() {
-        print_stderr(&format!("warning: {rivals}; unless they can share it, stop one of them now"));
+        let is_one_stack = spec.stack().is_some() && spec.stack() == rivals.other.stack();
+        let exception = if is_one_stack { "your Compose file has both" } else { "they can share it" };
+        print_stderr(&format!("warning: {rivals}; unless {exception}, stop one of them now"));
     }
 }
 
