@@ -62,7 +62,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let mut stack = project::load(context, &args).await?;
     let (mut current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
     let builds = Builds::plan(context, &mut stack, &current, &args).await?;
-    let files = choose_files(context, &mut stack).await?;
+    let files = choose_files(context, &mut stack, args.force).await?;
     let mut planned = make_plan(&stack, &current, &args, &mut resolver).await?;
     writers::check(context, &planned, &current).await?;
     resolver.report();
@@ -130,8 +130,12 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
 }
 
 /// Gives the stack the names of its files in the cluster. Returns those that must be sent.
-async fn choose_files(context: &CommandContext, stack: &mut Stack) -> Result<Vec<versions::NewFile>, Failure> {
-    let overtaken = sent_files::overtaken_archives(&context.client, stack).await;
+async fn choose_files(
+    context: &CommandContext,
+    stack: &mut Stack,
+    is_forced: bool,
+) -> Result<Vec<versions::NewFile>, Failure> {
+    let overtaken = sent_files::overtaken_archives(&context.client, stack, is_forced).await;
     sent_files::keep_unchanged(context, stack, &overtaken).await?;
     versions::choose(context, stack, &overtaken).await
 }

@@ -107,3 +107,17 @@ def test_a_task_waits_until_compose_has_left_its_data(project: Project) -> None:
     assert cluster.running("app-db") == []
     cluster.docker("w1", "/containers/app-db-1?force=1", "-X", "DELETE")
     wait_until("the task starts", lambda: cluster.running("app-db"))
+
+
+def test_a_file_that_cannot_be_written_restarts_nothing_until_it_is_forced(project: Project) -> None:
+    project.write("own", "own")
+    project.define(web=WRITER, other=service("./src:/app", "./own:/app/code"))
+    project.apply()
+    (project.directory / "src/code").unlink()
+    (project.directory / "src/code").symlink_to("elsewhere")
+    expect(project.apply(), "has not received /app/code")
+    expect(project.apply(), "has not received /app/code", "nothing to do")
+    project.cluster.goatctl("service", "rm", "app-other")
+    project.define(web=WRITER)
+    project.apply("--force")
+    assert project.inside("web", "readlink /app/code") == "elsewhere"

@@ -37,6 +37,8 @@ struct List {
     kept: BTreeMap<PathBuf, PathBuf>,
     /// The paths that had other content before the first merge, and have kept it.
     left: Vec<PathBuf>,
+    /// The paths that their last merge could not write.
+    skipped: BTreeSet<PathBuf>,
     /// A merge that may still be undone.
     open: Option<serde::de::IgnoredAny>,
 }
@@ -165,6 +167,13 @@ pub(super) fn shown(names: &[String], most: usize) -> String {
     format!("{}{more}", first.join(", ").replace(char::is_control, "?"))
 }
 
+fn warn_about_skipped(service: &str, target: &str, path: &Path) {
+    print_stderr(&format!(
+        "warning: {service} has not received {target}/{}, since its own version there is open for writing or cannot be set aside; move it away, and apply with --force",
+        path.display()
+    ));
+}
+
 fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
     let (path, place) = (path.display(), place.display());
     let fetch = fetch_command(&format!("{service}.1"), &format!("{target}/{place}"));
@@ -223,8 +232,8 @@ pub async fn report_displaced(client: &Client, volume: &str) {
 }
 
 /// Returns the archives whose volumes have since received other versions of their files, as from a service of a failed release.
-/// A task merges each archive once, so they must be sent again.
-pub async fn overtaken_archives(client: &Client, stack: &Stack) -> BTreeSet<String> {
+/// A task merges each archive once, so they must be sent again. A file that a merge has skipped counts only if `is_forced`.
+pub async fn overtaken_archives(client: &Client, stack: &Stack, is_forced: bool) -> BTreeSet<String> {
     let mut overtaken = BTreeSet::new();
     let mut compared = BTreeSet::new();
     for directory in &stack.sent_directories {
@@ -234,11 +243,19 @@ pub async fn overtaken_archives(client: &Client, stack: &Stack) -> BTreeSet<Stri
         }
         let Some(list) = List::fetch(client, &directory.service, &directory.target).await else { continue };
         compared.insert(&current.name);
-        let differs = |(path, file): (&PathBuf, &PackedFile)| {
+        let differs = |(path, file): &(&PathBuf, &PackedFile)| {
             list.hash_of(path).zip(file.hash.as_ref()).is_some_and(|(received, wanted)| received != wanted)
         };
-        if list.open.is_none() && directory.files.iter().any(differs) {
+        if list.open.is_some() {
+            continue;
+        }
+        let paths = Vec::from_iter(directory.files.iter().filter(differs).map(|(path, _)| path));
+        let is_missed =
+            |path: &PathBuf| directory.files.get(path).is_some_and(|file| file.hash.as_ref() != list.hash_of(path));
+        if paths.iter().any(|path| !list.skipped.contains(*path)) || (is_forced && list.skipped.iter().any(is_missed)) {
             overtaken.insert(current.name.clone());
+        } else {
+            paths.iter().for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
         }
     }
     overtaken
@@ -429,10 +446,7 @@ impl SentFiles {
                 .iter()
                 .filter(|(path, file)| file.hash.is_some() && after.hash_of(path) != file.hash.as_ref())
             {
-                print_stderr(&format!(
-                    "warning: {service} has not received {target}/{}, since its own version there is open for writing or cannot be set aside; move it away, and repeat the command",
-                    path.display()
-                ));
+                warn_about_skipped(service, target, path);
             }
         }
     }

@@ -290,6 +290,8 @@ impl<'a> Directory<'a> {
         let mut found = self.find(merge.paths_to_read()).await?;
         if !found.entries.is_empty() {
             found.mounted = self.access.mounted().await?;
+            let is_writable = |dir: &Path, _: &Path| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok();
+            found.is_writable_on_node = self.access.on_node(is_writable).await? == Some(true);
         }
         if merge.has_writers && !found.entries.is_empty() {
             let paths: Vec<PathBuf> = found.entries.keys().cloned().collect();

@@ -337,6 +337,9 @@ pub(super) struct List {
     /// [`Outcome::left`] of this revision. goatctl reports them.
     #[serde(default)]
     left: Vec<PathBuf>,
+    /// The paths that their last merge could not write. goatctl does not restart their services for them again and again.
+    #[serde(default)]
+    skipped: BTreeSet<PathBuf>,
     /// Outlives the undoing of a loan, since a step that has completed does not run again for the same files.
     #[serde(default)]
     pub prepared: BTreeMap<PathBuf, Prepared>,
@@ -493,10 +496,12 @@ impl List {
             if self.prepared.get(&path).is_some_and(|prepared| prepared.sent != node) {
                 next.prepared.remove(&path);
             }
+            next.skipped.remove(&path);
             // The next merge tries again.
             let node = if outcome.skipped.contains(&path) { self.sent.get(&path).cloned() } else { Some(node) };
             next.sent.extend(node.map(|node| (path, node)));
         }
+        next.skipped.extend(outcome.skipped.clone());
         if let Some(at) = self.return_point(seed) {
             next.history.truncate(at);
         } else if self.revision != seed.revision && !self.sent.is_empty() {

@@ -32,6 +32,8 @@ pub(super) struct Found {
     /// The files that a program has open for writing. They are neither replaced nor deleted.
     pub being_written: BTreeSet<PathBuf>,
     pub mounted: Mounted,
+    /// Whether the agent can write into files, which Docker can only replace.
+    pub is_writable_on_node: bool,
 }
 
 impl Found {
@@ -221,7 +223,8 @@ impl<'a> Merge<'a> {
         }
 
         // The project's content replaces the present one, of which nothing may be lost.
-        let is_in_place = present.header.entry_type().is_file() && wanted.header.entry_type().is_file();
+        let is_in_place =
+            present.header.entry_type().is_file() && wanted.header.entry_type().is_file() && found.is_writable_on_node;
         if (found.bears_mount(path) && !is_in_place) || !self.set_aside(path, found, plan) {
             plan.outcome.skipped.insert(path.clone());
             return None;
