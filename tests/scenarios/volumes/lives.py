@@ -406,3 +406,10 @@ def test_a_first_dump_without_the_data_is_named(cluster: Cluster, directory: Pat
     assert "only 3 bytes" in back_up(cluster, "--dump", "echo OK", *store_flags(directory))
     assert "only 3 bytes" in cluster.attempt("volume", "backups").stderr
     assert "has only" not in back_up(cluster, *DUMP) + cluster.attempt("volume", "backups", "data").stderr
+
+
+def test_a_load_that_fails_at_once_does_not_wait_for_the_rest_of_its_dump(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "row\n" * 5_000_000)
+    back_up(cluster, *DUMP, *store_flags(directory))
+    load = ["--load", "sh -c 'echo no such role; exit 1'", "--wait-timeout", "45s"]
+    expect(cluster.refusal("volume", "restore", "data", "--force", *load), "no such role")

@@ -7,8 +7,11 @@ mod redis;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
 
 use futures::TryStreamExt;
+use futures::future::{Either, select};
 use goat_core::model::LifeId;
 use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
@@ -27,6 +30,8 @@ const COUNT_PREFIX: &str = "goat-unread ";
 const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
+/// Time to write that padding after the end of the command.
+const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the command at most once: a second run would find what the first one has loaded.
 pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &Path) -> Result<(), Error> {
@@ -106,7 +111,13 @@ async fn pass(
         stream.add(&chunk.data);
         std::future::ready(Ok(()))
     });
-    let (written, read) = tokio::join!(write, read);
+    let (written, read) = match select(pin!(write), read).await {
+        Either::Left((written, reading)) => (written, reading.await),
+        // Docker neither reads nor closes the input of a command that has ended.
+        Either::Right((read, writing)) => {
+            (tokio::time::timeout(LAST_WRITE_TIMEOUT, writing).await.unwrap_or_else(|late| Err(late.into())), read)
+        }
+    };
     read?;
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check_with(&mut output, "load", command.exit_code().await?)?;
