@@ -123,7 +123,12 @@ impl Apply<'_> {
         self.write(Key::Service(service.id), &service);
         self.changes.add_service(service.id);
         self.state.index.add_service(&service);
-        self.state.services.insert(service.id, service);
+        let id = service.id;
+        let needs_data = !service.spec.placement.allow_empty_volumes;
+        let before = self.state.services.insert(id, service);
+        if needs_data && before.is_some_and(|before| before.spec.placement.allow_empty_volumes) {
+            volumes::last_use::tie_to_present_copies(self, id);
+        }
         answer
     }
 

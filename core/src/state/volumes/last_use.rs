@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::Volumes;
 use crate::codec::LIVES_FORMAT;
-use crate::model::{ServiceSpec, Version, Volume, volume};
+use crate::model::{ServiceId, ServiceSpec, Task, Version, Volume, volume};
 use crate::state::State;
 use crate::state::apply::Apply;
 
@@ -64,4 +64,39 @@ pub(super) fn follow(apply: &mut Apply<'_>, name: &str) -> bool {
     let chosen = Volume { is_spare: false, is_diverged: false, left_at_ms: 0, created_at_ms, ..latest };
     super::put(apply.state, apply.rows, chosen);
     true
+}
+
+/// Makes the copies that a service writes now its volumes, when it stops allowing empty ones. That change replaces no task, and a slot
+/// without a history would go back to the copy from before the empty start.
+pub(in crate::state) fn tie_to_present_copies(apply: &mut Apply<'_>, id: ServiceId) {
+    let Some(spec) = apply.state.service(id).map(|service| service.spec.clone()) else { return };
+    if !apply.state.counts_uses_of(&spec) || apply.state.pending_restore().is_some() {
+        return;
+    }
+    let tasks: Vec<Task> =
+        apply.state.tasks_of_service(id).filter(|task| task.is_wanted() && task.holds_resources()).cloned().collect();
+    for task in &tasks {
+        for name in volume::binding_mounts(&spec).map(|mount| volume::name_of(mount, &spec, task, None)) {
+            let state = &*apply.state;
+            let own = task.node.and_then(|node| state.volumes.get(&name, node));
+            let Some(own) = own.filter(|row| row.is_untied && !row.is_spare).cloned() else { continue };
+
+            // Another copy stays in use as long as a task or a transfer has it.
+            let is_alone = state.tasks_mounting(std::slice::from_ref(&name)).all(|other| other.node == task.node)
+                && state.services_mounting(&name).all(|other| other.id == id);
+            if !is_alone || !super::writes(state, task, &name) || state.transfer_of(&name).is_some() {
+                continue;
+            }
+
+            // The earlier data is in no other copy, so it is set aside.
+            let earlier: Vec<Volume> =
+                state.volumes.copies(name).filter(|row| !row.is_spare && !row.is_untied).cloned().collect();
+            for row in earlier {
+                let left =
+                    Volume { is_spare: true, is_diverged: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
+                super::put(apply.state, apply.rows, left);
+            }
+            super::put(apply.state, apply.rows, Volume { is_untied: false, last_use: task.fencing_token, ..own });
+        }
+    }
 }

@@ -99,6 +99,22 @@ fn rabbitmq_needs_a_host_name_to_find_its_data() {
 }
 
 #[test]
+fn the_copy_in_use_becomes_the_volume_when_empty_ones_are_forbidden_again() {
+    let (mut leader, first) = running(mounting("pg", 1));
+    leader.update(DB, |spec| {
+        spec.placement.allow_empty_volumes = true;
+    });
+    lose(&mut leader, first);
+    leader.run_workers();
+    let second = leader.newest(DB, 1).node.expect("it has started empty");
+    assert_ne!(first, second);
+    leader.update(DB, |spec| spec.placement.allow_empty_volumes = false);
+    assert_eq!(leader.state.only_copy("pg").map(|copy| copy.node), Ok(second));
+    assert!(leader.state.volumes().get("pg", first).is_some_and(|copy| copy.is_spare && copy.is_diverged));
+    assert_eq!(leader.reload().rows(), leader.state.rows());
+}
+
+#[test]
 fn a_volume_must_exist_once_a_task_has_had_it() {
     let mut leader = Leader::assigned(1, mounting("pg", 2));
     assert!(required(&leader, 1).is_empty() && required(&leader, 2).is_empty());
