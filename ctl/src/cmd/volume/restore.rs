@@ -297,7 +297,8 @@ async fn check_wants_task(context: &CommandContext, lost: &Volume, chosen: &str)
     let is_step = |name: &String| mounting().any(|owner| owner.placement.after.contains(name));
     let servers: Vec<_> = mounting().filter(|spec| spec.job.is_none() && !is_step(&spec.name)).collect();
     let nodes = context.client.list_nodes(None).await?.nodes;
-    check_can_load(lost, servers, chosen, &nodes)
+    check_can_load(lost, servers, chosen, &nodes)?;
+    steps::check_have_not_failed(context, &lost.services).await
 }
 
 /// `chosen` is the value of `--service`, or empty.

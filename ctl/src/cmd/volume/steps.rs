@@ -1,9 +1,9 @@
 //! The services that have prepared a volume once, and whose work is gone when it gets other data. The steps of `pre_start` run again
 //! for the dump of a lost volume. Otherwise the user decides: a migration may be the reason for a restore.
 
-use goat_core::model::{RestartCondition, TaskState};
+use goat_core::model::{RestartCondition, ServiceId, TaskState};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ListTasksRequest, ServiceReply, Volume};
+use goat_proto::v1::{ListTasksRequest, ServiceReply, Task, Volume};
 
 use crate::cli::ConvergeFlags;
 use crate::cmd::restore::current_services;
@@ -22,6 +22,29 @@ pub(super) struct Repetition {
     owners: Vec<ServiceReply>,
     /// The services that are neither.
     pub others: Vec<String>,
+}
+
+async fn last_task(context: &CommandContext, service: ServiceId) -> Result<Option<Task>, Failure> {
+    let request = ListTasksRequest { service: service.to_string(), all: true, ..Default::default() };
+    let tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
+    Ok(tasks.into_iter().max_by_key(|task| task.attempt))
+}
+
+/// Refuses an empty start that would wait for a step whose program has failed.
+pub(super) async fn check_have_not_failed(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
+    let mut services = current_services(context).await?;
+    services.retain(|service| !service.removed && names.contains(&service.spec.name));
+    let has_failed = |task: Task| task.state == TaskState::Failed.as_str() && task.exit_code.is_some();
+    for CurrentService { id, spec, .. } in &services {
+        let is_step = services.iter().any(|other| other.spec.placement.after.contains(&spec.name));
+        if is_step && last_task(context, *id).await?.is_some_and(has_failed) {
+            let name = &spec.name;
+            return Err(Failure::failed(format!("the step {name} has failed, so no task would start and load the dump")).with_hint(format!(
+                "first run `goatctl apply --detach` with a file whose step works; if it works on an empty volume, run `goatctl service restart {name} --detach`; then repeat this command"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Lets the steps among these services prepare the empty volume, as they have the earlier one.
@@ -70,9 +93,7 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
     services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
     services.sort_by_key(|service| service.spec.placement.after.len());
     for CurrentService { id, spec, .. } in services {
-        let request = ListTasksRequest { service: id.to_string(), all: true, ..Default::default() };
-        let tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
-        if tasks.iter().max_by_key(|task| task.attempt).is_some_and(|task| task.state == TaskState::Complete.as_str()) {
+        if last_task(context, id).await?.is_some_and(|task| task.state == TaskState::Complete.as_str()) {
             print_stderr(&format!(
                 "warning: {0} has completed, and does not run again by itself; if {volume} gets data that needs it, run `goatctl {1} {0}`",
                 spec.name,
