@@ -143,6 +143,11 @@ fn keeps_later_tables(command: &[String]) -> bool {
 async fn warn_about_users(context: &CommandContext, volume: &str, volumes: &[Volume]) -> Result<(), Failure> {
     if let Some(used) = mounted_instead(volumes, volume) {
         print_stderr(&unmounted_warning(volume, &used));
+    } else if let Some(outer) = mounted_around(volumes, volume) {
+        print_stderr(&format!(
+            "warning: no service mounts {volume}, since its directory is now a part of {outer}; to use the restored files, save them with \
+             `goatctl volume export {volume} DIR`, and copy them into the task with `goatctl cp`"
+        ));
     }
     let users = steps::with_their_stacks(context, steps::services_of(volumes, volume)).await?;
     steps::name_completed(context, volume, &users).await
@@ -161,6 +166,16 @@ fn mounted_instead(volumes: &[Volume], name: &str) -> Option<String> {
     let other = name.replacen(own, other, 1);
     let is_mounted = |name: &str| !steps::services_of(volumes, name).is_empty();
     (is_mounted(&other) && !is_mounted(name)).then_some(other)
+}
+
+/// Returns the mounted volume of a project's directory above that of a volume which no service mounts.
+fn mounted_around<'a>(volumes: &'a [Volume], name: &str) -> Option<&'a str> {
+    let path = |name: &str| name.replacen("__copy.", "__data.", 1);
+    if !path(name).contains("__data.") || !steps::services_of(volumes, name).is_empty() {
+        return None;
+    }
+    let is_around = |outer: &&Volume| !outer.services.is_empty() && path(name).starts_with(&(path(&outer.name) + "."));
+    volumes.iter().find(is_around).map(|outer| outer.name.as_str())
 }
 
 /// Names the volume of a stack that a user has called by its key in the file.
@@ -441,6 +456,8 @@ mod tests {
         for (name, expected) in [("s__copy.up", Some("s__data.up")), ("s__data.up", None), ("s_up", None)] {
             assert_eq!(mounted_instead(&volumes, name).as_deref(), expected);
         }
+        assert_eq!(mounted_around(&volumes, "s__copy.up.db"), Some("s__data.up"));
+        assert_eq!(mounted_around(&volumes, "s__data.uploads"), None);
     }
 
     #[test]
