@@ -121,3 +121,15 @@ def test_a_file_that_cannot_be_written_restarts_nothing_until_it_is_forced(proje
     project.define(web=WRITER)
     project.apply("--force")
     assert project.inside("web", "readlink /app/code") == "elsewhere"
+
+
+def test_the_next_apply_names_what_an_unwatched_merge_has_set_aside(project: Project) -> None:
+    project.inside("web", "echo own >/app/code")
+    project.cluster.goatctl("service", "scale", "app-web", 0)
+    project.write("src/code", "second")
+    project.apply()
+    project.cluster.goatctl("service", "scale", "app-web", 1, "--detach")
+    wait_until("the task runs", lambda: project.cluster.running("app-web"))
+    expect(project.apply(), "/app/.goat-kept/")
+    project.inside("web", "rm -r /app/.goat-kept")
+    assert "goat-kept" not in project.apply()

@@ -107,6 +107,15 @@ impl List {
         None
     }
 
+    /// Warns of the versions that the user has not deleted yet. The `apply` that has set them aside may have ended before its merge.
+    async fn remind_of_kept(&self, client: &Client, service: &str, target: &str) {
+        for (path, place) in self.kept.iter().take(MAX_SHOWN) {
+            if fetch_archive(client, service, &format!("{target}/{}", place.display())).await.is_some() {
+                warn_about_kept(service, target, path, place);
+            }
+        }
+    }
+
     fn warn_about_left(&self, service: &str, target: &str) {
         if self.left.is_empty() {
             return;
@@ -256,6 +265,7 @@ pub async fn overtaken_archives(client: &Client, stack: &Stack, is_forced: bool)
             overtaken.insert(current.name.clone());
         } else {
             paths.iter().for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
+            list.remind_of_kept(client, &directory.service, &directory.target).await;
         }
     }
     overtaken
