@@ -133,3 +133,14 @@ def test_the_next_apply_names_what_an_unwatched_merge_has_set_aside(project: Pro
     expect(project.apply(), "/app/.goat-kept/")
     project.inside("web", "rm -r /app/.goat-kept")
     assert "goat-kept" not in project.apply()
+
+
+def test_apply_says_what_a_change_means_for_the_backups(project: Project) -> None:
+    backup = {"store": str(project.directory / "store"), "password_secret": "app-password", "dump": "cat /data/rows"}
+    top = {"volumes": {"rows": {"x-goat": {"backup": backup}}}, "secrets": {"password": {"file": "password"}}}
+    services = {name: service("rows:/data", restart="always") for name in ["db", "queue"]}
+    project.write("compose.yaml", json.dumps({"services": services, **top}))
+    project.write("password", "first")
+    expect(project.apply(), "several services write it")
+    project.write("password", "second")
+    expect(project.refusal(), "only that opens the store")

@@ -10,6 +10,7 @@ use goat_proto::v1;
 use super::data::{allows, may_have_volumes};
 use super::versions::NewFile;
 use crate::client::Client;
+use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::volume::backup;
 use crate::command_context::CommandContext;
@@ -196,6 +197,12 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
     let service = &wanted.dump_service;
     if !service.is_empty() && !wanted.dump_command.is_empty() && mounting(stack, volume).all(|name| name != service) {
         warn(format!("`service` names {service}, which does not mount the volume in this file"));
+    }
+    let servers =
+        stack.services.iter().map(|service| &service.spec).filter(|spec| !spec.runs_once() && has_tasks(spec));
+    let writers = servers.filter(|spec| spec.mounts.iter().any(|mount| mount.source == volume && !mount.read_only));
+    if service.is_empty() && !wanted.dump_command.is_empty() && writers.count() > 1 {
+        warn("they fail while several services write it; name the one for the dump with `service`".into());
     }
     for secret in secrets_of(wanted) {
         if let Some(new) = new_files.iter().find(|new| new.base == *secret && new.file.name != *secret) {

@@ -8,6 +8,7 @@ use goat_proto::v1::FileInfo;
 
 use crate::cmd::file::{self, VERSION_LABEL, version};
 use crate::command_context::CommandContext;
+use crate::compose::backups::DeclaredBackup;
 use crate::compose::{STACK_LABEL, Stack, StackFile};
 use crate::exit::Failure;
 
@@ -53,6 +54,7 @@ pub async fn choose(
         }
         // Its users would not get a new version.
         if found.is_none() && !used.contains(&(*kind, base.clone())) && !versions.is_empty() {
+            check_opens_no_store(stack, base)?;
             let message = format!("the {kind} {base} exists with other content, and no service of the stack uses it");
             let hint = format!("give it another `name` in the file, or remove it first with `goatctl {kind} rm`");
             return Err(Failure::failed(message).with_hint(hint));
@@ -73,6 +75,27 @@ pub async fn choose(
     // `collect` must leave the others.
     stack.files.retain(|file| used.contains(&(file.kind, file.name.clone())));
     Ok(missing)
+}
+
+/// A store keeps its password, whatever the project has. Another name for the secret would only hide that.
+fn check_opens_no_store(stack: &Stack, secret: &str) -> Result<(), Failure> {
+    for (volume, declared) in &stack.backups {
+        let DeclaredBackup::On { settings, .. } = declared else { continue };
+        let Some(store) = &settings.store else { continue };
+        let hint = if store.password_secret == secret {
+            "keep the earlier password, since only that opens the store; to change it, run `restic key add` on the store, give the secret \
+             another `name`, and set `password_secret` to that"
+        } else if store.credentials_secret == secret {
+            "give the secret another `name`, and set `credentials_secret` to that"
+        } else {
+            continue;
+        };
+        return Err(Failure::failed(format!(
+            "the secret {secret} exists with other content, which the backups of {volume} use"
+        ))
+        .with_hint(hint));
+    }
+    Ok(())
 }
 
 fn used_files(stack: &Stack) -> impl Iterator<Item = (FileKind, &String)> {
