@@ -189,6 +189,8 @@ def test_a_directory_replaces_the_files_of_a_running_service_only_by_force(clust
     cluster.goatctl("volume", "import", "owned", source, "--owner", "472:473")
     assert {(path.stat().st_uid, path.stat().st_gid) for path in [cluster.files("owned"), cluster.files("owned") / "db"]} == {(472, 473)}
     expect(cluster.attempt("volume", "import", "owned", source, "--force").stderr, "--owner 472:473")
+    (directory / "restored/_data").mkdir(parents=True)
+    expect(cluster.refusal("volume", "import", "owned", directory / "restored", "--force"), "import _data itself")
 
 
 def test_a_cancelled_load_changes_nothing_later(cluster: Cluster, directory: Path) -> None:

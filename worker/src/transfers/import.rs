@@ -119,7 +119,13 @@ async fn receive(
     if warnings.contains("Cannot ") {
         job.warn(&warnings);
     }
-    if let Some(doubt) = doubt_about(dir, earlier_owner)? {
+    if dir.join("_data").is_dir() && dir.read_dir()?.nth(1).is_none() {
+        return Err(Error::permanent(
+            "all files are in the directory _data, as restic restores them; import _data itself, or put any file next to it",
+        ));
+    }
+    let root = dir.to_owned();
+    if let Some(doubt) = blocking(move || Ok(doubt_about(&root, earlier_owner)?)).await? {
         job.warn(&doubt);
     }
     // An import without files is meant to empty the volume.
@@ -135,10 +141,19 @@ async fn receive(
 
 /// Returns why tasks may be unable to use the imported files.
 fn doubt_about(dir: &Path, earlier_owner: Option<(u32, u32)>) -> std::io::Result<Option<String>> {
-    if dir.join("_data").is_dir() && dir.read_dir()?.nth(1).is_none() {
-        return Ok(Some("all files are in the directory _data; if restic has made that, import _data itself".into()));
-    }
     let owner = dir.metadata()?.uid();
+    // tar gives root the directories for which an archive has no entry.
+    let is_of_root = |entry: &std::fs::DirEntry| {
+        Ok(entry.file_type()?.is_dir() && entry.metadata()?.uid() == 0 && entry.file_name() != "lost+found")
+    };
+    if owner != 0
+        && earlier_owner.is_none_or(|(user, _)| user == owner)
+        && let Some(path) = file_search::find(dir, is_of_root)?
+    {
+        return Ok(Some(format!(
+            "the volume belongs to the user {owner}, but its directory {path:?} to root; if tasks must write there, import a directory with --owner"
+        )));
+    }
     Ok(earlier_owner.filter(|(user, _)| ![0, owner].contains(user)).map(|(user, group)| {
         format!("the volume belonged to the user {user}, and now to {owner}; if its tasks cannot write, import the directory with `--owner {user}:{group}`")
     }))

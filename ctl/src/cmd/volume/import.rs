@@ -32,6 +32,7 @@ const TYPE_AT: usize = 156;
 /// An archive ends with two blocks of zeros.
 const END_OF_ARCHIVE_BYTES: u64 = 1_024;
 /// tar fills its last record with zeros: 10 KiB, unless a user has chosen larger ones.
+const USUAL_PADDING_BYTES: usize = 10 << 10;
 const MAX_PADDING_BYTES: usize = 1 << 20;
 
 enum Source {
@@ -245,6 +246,11 @@ fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
             return Err(io::Error::other(
                 "the archive ends with more than 1 MiB of zeros, as after a download that broke off",
             ));
+        }
+        if count == USUAL_PADDING_BYTES {
+            print_stderr(
+                "warning: the archive ends with more zeros than tar usually writes; if its download broke off, files are missing",
+            );
         }
         if byte? != 0 {
             return Err(io::Error::other(
