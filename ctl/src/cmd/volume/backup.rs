@@ -239,8 +239,21 @@ fn hides_end_of_sqlite_dump(command: &[String]) -> bool {
     line.split_once(".dump").is_some_and(|(before, after)| before.contains("sqlite") && after.contains('|'))
 }
 
+/// Whether a dump of MySQL or MariaDB leaves that to its default. `--skip-routines` says that it is meant.
+fn omits_routines(command: &[String]) -> bool {
+    let line = command.join(" ");
+    let names_them =
+        |word: &str| word.contains("-routines") || (word.starts_with('-') && word.len() <= 4 && word.contains('R'));
+    (line.contains("mysqldump") || line.contains("mariadb-dump")) && !line.split(' ').any(names_them)
+}
+
 pub fn warn_about_dump(name: &str, command: &[String]) {
     warn_about_operator(name, command);
+    if omits_routines(command) {
+        print_stderr(&format!(
+            "warning: the dump of {name} lacks stored functions, procedures and events; add --routines and --events"
+        ));
+    }
     if hides_end_of_sqlite_dump(command) {
         print_stderr(&format!(
             "warning: the pipe in the dump of {name} may hide SQLite's report of damage, also with pipefail, so an unusable dump \
@@ -471,6 +484,13 @@ mod tests {
         assert!(matches!(risks("-c -t a --strict-names")[..], [risk] if risk.starts_with("with --clean")));
         assert!(matches!(risks("-a --table=a")[..], [risk] if risk.starts_with("without --strict-names")));
         assert!(risks("--clean").is_empty() && risks("-a --strict-names -t a -f b && psql -c c").is_empty());
+    }
+
+    #[test]
+    fn a_dump_of_mysql_must_name_its_routines() {
+        let omits = |line: &str| omits_routines(&[line.to_owned()]);
+        assert!(omits("mariadb-dump -p$MARIADB_ROOT_PASSWORD app"));
+        assert!(!["mysqldump -RE app", "mysqldump --skip-routines app", "pg_dump app"].into_iter().any(omits));
     }
 
     #[test]
