@@ -360,6 +360,7 @@ pub async fn list(
             "life": non_empty(&it.life),
             "size_bytes": it.size_bytes,
             "small": it.is_small,
+            "other_command": it.has_other_command,
         })
     };
     let size = |it: &Backup| it.size_bytes.map_or("-".into(), format_bytes) + if it.is_small { " (small)" } else { "" };
@@ -371,7 +372,7 @@ pub async fn list(
             or_dash(&it.method),
             or_dash(&it.cluster_id),
             size(it),
-            life_text(&it.life),
+            life_text(&it.life) + if it.has_other_command { " (other command)" } else { "" },
         ]
     };
     transfer::print_backup_warnings(context, &[name]).await;
