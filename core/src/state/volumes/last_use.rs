@@ -83,7 +83,9 @@ pub(in crate::state) fn tie_to_present_copies(apply: &mut Apply<'_>, id: Service
 
             // Another copy stays in use as long as a task or a transfer has it.
             let is_alone = state.tasks_mounting(std::slice::from_ref(&name)).all(|other| other.node == task.node)
-                && state.services_mounting(&name).all(|other| other.id == id);
+                && state
+                    .services_mounting(&name)
+                    .all(|other| other.id == id || spec.placement.after.contains(&other.spec.name));
             if !is_alone || !super::writes(state, task, &name) || state.transfer_of(&name).is_some() {
                 continue;
             }
