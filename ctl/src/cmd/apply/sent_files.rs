@@ -264,7 +264,10 @@ pub async fn overtaken_archives(client: &Client, stack: &Stack, is_forced: bool)
         if paths.iter().any(|path| !list.skipped.contains(*path)) || (is_forced && list.skipped.iter().any(is_missed)) {
             overtaken.insert(current.name.clone());
         } else {
-            paths.iter().for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
+            list.skipped
+                .iter()
+                .filter(|path| is_missed(path))
+                .for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
             list.remind_of_kept(client, &directory.service, &directory.target).await;
         }
     }
