@@ -9,7 +9,7 @@ use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST, is_narrowed_by
 use goat_core::model::text::fetch_command;
 use goat_core::model::{FileKind, Mode, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ArchivePart, CopyFromRequest, GetServiceRequest, GetTaskRequest};
+use goat_proto::v1::{ArchivePart, CopyFromRequest, GetServiceRequest, GetTaskRequest, Task};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -70,6 +70,11 @@ fn writers_of<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, volume: &str) ->
         }
     }
     writers
+}
+
+async fn first_replica(client: &Client, service: &str) -> Option<Task> {
+    let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
+    client.unary(request, Control::get_task).await.ok()?.task
 }
 
 /// Returns a small file or directory of a service's first replica, as a tar archive.
@@ -195,10 +200,7 @@ fn warn_about_kept(service: &str, target: &str, path: &Path, place: &Path) {
 
 /// Warns about the files that the start of a service's first replica has set aside. Returns whether its list could be read.
 async fn report_kept_at_start(client: &Client, service: &str, target: &str) -> bool {
-    let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
-    let Some(task) = client.unary(request, Control::get_task).await.ok().and_then(|reply| reply.task) else {
-        return false;
-    };
+    let Some(task) = first_replica(client, service).await else { return false };
     let Some(list) = List::fetch(client, service, target).await else { return false };
     list.warn_about_left(service, target);
     // Earlier tasks have set the others aside.
@@ -252,22 +254,22 @@ pub async fn overtaken_archives(client: &Client, stack: &Stack, is_forced: bool)
         }
         let Some(list) = List::fetch(client, &directory.service, &directory.target).await else { continue };
         compared.insert(&current.name);
-        let differs = |(path, file): &(&PathBuf, &PackedFile)| {
-            list.hash_of(path).zip(file.hash.as_ref()).is_some_and(|(received, wanted)| received != wanted)
-        };
         if list.open.is_some() {
             continue;
         }
-        let paths = Vec::from_iter(directory.files.iter().filter(differs).map(|(path, _)| path));
-        let is_missed =
-            |path: &PathBuf| directory.files.get(path).is_some_and(|file| file.hash.as_ref() != list.hash_of(path));
-        if paths.iter().any(|path| !list.skipped.contains(*path)) || (is_forced && list.skipped.iter().any(is_missed)) {
+        let mut skipped = Vec::new();
+        let mut has_other_version = false;
+        for (path, file) in directory.files.iter().filter(|(path, file)| file.hash.as_ref() != list.hash_of(path)) {
+            if list.skipped.contains(path) {
+                skipped.push(path);
+            } else if file.hash.is_some() && list.hash_of(path).is_some() {
+                has_other_version = true;
+            }
+        }
+        if has_other_version || (is_forced && !skipped.is_empty()) {
             overtaken.insert(current.name.clone());
         } else {
-            list.skipped
-                .iter()
-                .filter(|path| is_missed(path))
-                .for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
+            skipped.iter().for_each(|path| warn_about_skipped(&directory.service, &directory.target, path));
             list.remind_of_kept(client, &directory.service, &directory.target).await;
         }
     }
@@ -276,8 +278,7 @@ pub async fn overtaken_archives(client: &Client, stack: &Stack, is_forced: bool)
 
 /// Whether a service's first replica has had its merge. `None` if that is not known.
 async fn runs_present_spec(client: &Client, service: &str) -> Option<bool> {
-    let request = GetTaskRequest { reference: format!("{service}.1"), ..GetTaskRequest::default() };
-    let task = client.unary(request, Control::get_task).await.ok()?.task?;
+    let task = first_replica(client, service).await?;
     let request = GetServiceRequest { reference: service.into(), ..GetServiceRequest::default() };
     let present = client.unary(request, Control::get_service).await.ok()?;
     Some(task.spec_version == present.spec_version && task.started_at_ms.is_some())
