@@ -114,6 +114,16 @@ pub fn placement_group(state: &State, task: &Task) -> PlacementGroup {
     (task.service, task.spec_version, if is_alone { task.slot } else { 0 })
 }
 
+/// Whether only the limit per node keeps tasks of `spec` from writing the data of an incumbent. Then no other slot may get its node
+/// before it has ended: a successor waits only for its own incumbent.
+fn is_sole_writer(state: &State, incumbent: &Task, spec: &ServiceSpec) -> bool {
+    let has_common_data =
+        |spec: &ServiceSpec| volume::exclusive_mounts(spec).any(|mount| !volume::is_of_one_slot(mount));
+    spec.placement.max_per_node == 1
+        && has_common_data(spec)
+        && state.spec_of(incumbent).is_some_and(|earlier| has_common_data(earlier))
+}
+
 /// A node with the units that a task gets there, or the number of nodes that each filter rejected.
 type Found<'a> = Result<(&'a Node, Vec<ResourceUnit>), Vec<FilterCount>>;
 
@@ -205,7 +215,8 @@ impl<'a> Scheduler<'a> {
         let state = self.state;
         if self.discounted.insert(task.service) {
             let placed = state.successors(task.service).filter(|other| other.node.is_some() && other.id != task.id);
-            for node in placed.filter_map(|other| state.predecessor_of(other)?.node) {
+            let leaving = placed.filter_map(|other| state.predecessor_of(other));
+            for node in leaving.filter(|other| !is_sole_writer(state, other, spec)).filter_map(|other| other.node) {
                 self.candidates.use_mut(node).discount(task.service);
             }
         }
@@ -219,7 +230,7 @@ impl<'a> Scheduler<'a> {
         let found = self.find(task, spec, failures);
         let used = self.candidates.use_mut(own);
         *used = before;
-        if found.is_ok() {
+        if found.is_ok() && !is_sole_writer(state, incumbent, spec) {
             used.discount(task.service);
         }
         found

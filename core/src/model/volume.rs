@@ -312,7 +312,7 @@ fn is_local(mount: &Mount) -> bool {
     })
 }
 
-fn is_of_one_slot(mount: &Mount) -> bool {
+pub(crate) fn is_of_one_slot(mount: &Mount) -> bool {
     depends_on(mount, &[Placeholder::TaskSlot, Placeholder::TaskName])
 }
 

@@ -1,12 +1,12 @@
 //! Successors of tasks that are drained, moved or restarted.
 
-use goat_core::model::{Availability, Desired, NodeId, TaskState};
+use goat_core::model::{Availability, Desired, NodeId, ServiceSpec, TaskState, UpdateState};
 use goat_core::orchestrator::status::{Convergence, SlotStatus};
 use goat_core::state::command::Action;
 
 use super::start_first::starting_first;
-use super::{WEB, convergence, run_for, serving, successor};
-use crate::support::{Leader, spec};
+use super::{WEB, convergence, run_for, serving, successor, update_image, update_state};
+use crate::support::{Leader, data_mount, spec};
 
 fn node_of_task(leader: &Leader) -> NodeId {
     leader.task(serving(leader)[0]).node.expect("a running task has a node")
@@ -106,4 +106,26 @@ fn a_restart_waits_for_the_tasks_that_were_scaled_away() {
     leader.report(surplus, TaskState::Stopped);
     leader.settle();
     assert_eq!(leader.task(kept).desired, Desired::Stopped);
+}
+
+#[test]
+fn no_replica_gets_the_node_of_another_while_that_still_writes_their_path() {
+    let mut web = ServiceSpec { mounts: vec![data_mount("/srv/web")], ..spec("web", 2) };
+    web.placement.max_per_node = 1;
+    web.placement.allow_empty_volumes = true;
+    web.update.parallelism = 2;
+    let mut leader = Leader::running(3, web);
+    for node in leader.nodes_of(WEB) {
+        leader.done(Action::SetAvailability { node, availability: Availability::Pause });
+    }
+    update_image(&mut leader);
+    let placed = leader.state.successors(WEB).find(|task| task.node.is_some()).expect("one node is free");
+    let node = leader.state.predecessor_of(placed).and_then(|task| task.node).expect("the incumbent runs");
+
+    leader.done(Action::SetAvailability { node, availability: Availability::Active });
+    leader.settle();
+    assert_eq!(leader.state.tasks_of_node(node).count(), 1);
+
+    run_for(&mut leader, 20);
+    assert_eq!((serving(&leader).len(), update_state(&leader)), (2, UpdateState::Completed));
 }
