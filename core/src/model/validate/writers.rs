@@ -1,6 +1,7 @@
 //! Rules and warnings for submitted specs that could lose data or give it two writers.
 
 use super::Invalid;
+use crate::model::image::ImageReference;
 use crate::model::{Mode, Mount, ServiceSpec, UpdateOrder, volume};
 
 /// Refuses a spec that asks for `start-first` although its tasks have exclusive data. `current` is the service's spec
@@ -81,9 +82,8 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
 
 /// Whether the spec runs the official image of RabbitMQ with the host name that Docker makes up for each container.
 fn needs_host_name(spec: &ServiceSpec) -> bool {
-    let repository = spec.image.split([':', '@']).next().unwrap_or_default();
-    let is_rabbitmq =
-        matches!(repository, "rabbitmq" | "docker.io/rabbitmq") || repository.ends_with("library/rabbitmq");
+    let repository = ImageReference::split(&spec.image).short_name();
+    let is_rabbitmq = repository == "rabbitmq" || repository.ends_with("/library/rabbitmq");
     let has_node_name = spec.env.get("RABBITMQ_NODENAME").is_some_and(|name| name.contains('@'));
     is_rabbitmq && spec.container.hostname.is_empty() && !has_node_name
 }

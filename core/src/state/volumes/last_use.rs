@@ -58,12 +58,17 @@ pub(super) fn follow(apply: &mut Apply<'_>, name: &str) -> bool {
     let created_at_ms = used.iter().map(|row| row.created_at_ms).fold(latest.created_at_ms, u64::min);
     for row in used {
         // The lost transfer may have been a restore, which has not taken this data along.
-        let left = Volume { is_spare: true, is_diverged: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
-        super::put(apply.state, apply.rows, left);
+        set_aside(apply, row);
     }
     let chosen = Volume { is_spare: false, is_diverged: false, left_at_ms: 0, created_at_ms, ..latest };
     super::put(apply.state, apply.rows, chosen);
     true
+}
+
+/// Takes a copy out of use whose data may be in no other one.
+fn set_aside(apply: &mut Apply<'_>, row: Volume) {
+    let left = Volume { is_spare: true, is_diverged: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
+    super::put(apply.state, apply.rows, left);
 }
 
 /// Makes the copies that a service writes now its volumes, when it stops allowing empty ones. That change replaces no task, and a slot
@@ -94,9 +99,7 @@ pub(in crate::state) fn tie_to_present_copies(apply: &mut Apply<'_>, id: Service
             let earlier: Vec<Volume> =
                 state.volumes.copies(name).filter(|row| !row.is_spare && !row.is_untied).cloned().collect();
             for row in earlier {
-                let left =
-                    Volume { is_spare: true, is_diverged: true, left_at_ms: apply.now_ms, claimed_by: None, ..row };
-                super::put(apply.state, apply.rows, left);
+                set_aside(apply, row);
             }
             super::put(apply.state, apply.rows, Volume { is_untied: false, last_use: task.fencing_token, ..own });
         }
