@@ -33,7 +33,7 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
         let Some(dir) = volume.dir else { continue };
         let is_last = index + 1 == names.len();
         let deadline = if is_last { end } else { end - end.saturating_duration_since(Instant::now()) / 2 };
-        if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline))).await {
+        if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline, u64::MAX))).await {
             sizes.bytes.insert(name.clone(), bytes);
         }
     }
@@ -45,18 +45,20 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
     if dump_bytes > TINY_DUMP_BYTES {
         return;
     }
-    let sizes = measure(job.machine, &[name.to_owned()]).await.unwrap_or_default();
-    if let Some(bytes) = sizes.bytes.get(name).filter(|bytes| **bytes >= FILLED_VOLUME_BYTES) {
+    let Ok((_, dir)) = job.machine.volume(name).await else { return };
+    let found = blocking(move || Ok(size_of(dir, Instant::now() + TIME_LIMIT, FILLED_VOLUME_BYTES))).await;
+    if found.ok().flatten().is_some_and(|bytes| bytes >= FILLED_VOLUME_BYTES) {
         job.warn(&format!(
-            "the dump has only {dump_bytes} bytes, and {name} has {} MiB; unless the database is almost empty, check that the dump \
+            "the dump has only {dump_bytes} bytes, and {name} has {} MiB or more; unless the database is almost empty, check that the dump \
              command names it, and prints its data",
-            bytes >> 20
+            FILLED_VOLUME_BYTES >> 20
         ));
     }
 }
 
 /// Follows no link, and counts a file with several names once. `None` after the deadline, or if the directory cannot be read.
-fn size_of(root: PathBuf, deadline: Instant) -> Option<u64> {
+/// Stops counting at `enough_bytes`.
+fn size_of(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Option<u64> {
     root.read_dir().ok()?;
     let mut bytes = 0;
     let mut linked = HashSet::new();
@@ -74,7 +76,25 @@ fn size_of(root: PathBuf, deadline: Instant) -> Option<u64> {
             if found.is_dir() || found.nlink() == 1 || linked.insert(found.ino()) {
                 bytes += found.blocks() * BLOCK_BYTES;
             }
+            if bytes >= enough_bytes {
+                return Some(bytes);
+            }
         }
     }
     Some(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_known_to_be_filled_before_all_files_are_counted() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for number in 0..8 {
+            std::fs::write(dir.path().join(number.to_string()), [1; 8192]).expect("written");
+        }
+        let size = |enough| size_of(dir.path().into(), Instant::now() + Duration::from_secs(600), enough);
+        assert_eq!(size(1).expect("measured") * 8, size(u64::MAX).expect("measured"));
+    }
 }
