@@ -30,14 +30,24 @@ async fn last_task(context: &CommandContext, service: ServiceId) -> Result<Optio
     Ok(tasks.into_iter().max_by_key(|task| task.attempt))
 }
 
-/// Refuses an empty start that would wait for a step whose program has failed.
-pub(super) async fn check_have_not_failed(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
+/// Returns the services with these names, steps before those that wait for them.
+async fn services_named(context: &CommandContext, names: &[String]) -> Result<Vec<CurrentService>, Failure> {
     let mut services = current_services(context).await?;
     services.retain(|service| !service.removed && names.contains(&service.spec.name));
+    services.sort_by_key(|service| service.spec.placement.after.len());
+    Ok(services)
+}
+
+fn is_step_of(services: &[CurrentService], name: &str) -> bool {
+    services.iter().flat_map(|owner| &owner.spec.placement.after).any(|step| step == name)
+}
+
+/// Refuses an empty start that would wait for a step whose program has failed.
+pub(super) async fn check_have_not_failed(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
+    let services = services_named(context, names).await?;
     let has_failed = |task: Task| task.state == TaskState::Failed.as_str() && task.exit_code.is_some();
     for CurrentService { id, spec, .. } in &services {
-        let is_step = services.iter().any(|other| other.spec.placement.after.contains(&spec.name));
-        if is_step && last_task(context, *id).await?.is_some_and(has_failed) {
+        if is_step_of(&services, &spec.name) && last_task(context, *id).await?.is_some_and(has_failed) {
             let name = &spec.name;
             return Err(Failure::failed(format!("the step {name} has failed, so no task would start and load the dump")).with_hint(format!(
                 "first run `goatctl apply --detach` with a file whose step works; if it works on an empty volume, run `goatctl service restart {name} --detach`; then repeat this command"
@@ -49,12 +59,10 @@ pub(super) async fn check_have_not_failed(context: &CommandContext, names: &[Str
 
 /// Lets the steps among these services prepare the empty volume, as they have the earlier one.
 pub(super) async fn repeat(context: &CommandContext, names: &[String]) -> Result<Repetition, Failure> {
-    let mut services = current_services(context).await?;
-    services.retain(|service| !service.removed && names.contains(&service.spec.name));
-    services.sort_by_key(|service| service.spec.placement.after.len());
+    let services = services_named(context, names).await?;
     let mut repetition = Repetition::default();
     for CurrentService { id, spec, .. } in &services {
-        if services.iter().any(|other| other.spec.placement.after.contains(&spec.name)) {
+        if is_step_of(&services, &spec.name) {
             update::request_restart(context, &spec.name).await?;
             repetition.steps.push(CompletionWait::new(&id.to_string(), &spec.name));
         } else if spec.placement.after.iter().any(|step| names.contains(step)) {
@@ -86,12 +94,9 @@ impl Repetition {
 
 /// Names those of the services that have completed, with the command that repeats each.
 pub(super) async fn name_completed(context: &CommandContext, volume: &str, names: &[String]) -> Result<(), Failure> {
-    let mut services = current_services(context).await?;
-    services.retain(|it| {
-        names.contains(&it.spec.name) && it.spec.job.as_ref().is_none_or(|job| job.schedule.is_none()) && !it.removed
-    });
+    let mut services = services_named(context, names).await?;
+    services.retain(|it| it.spec.job.as_ref().is_none_or(|job| job.schedule.is_none()));
     services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
-    services.sort_by_key(|service| service.spec.placement.after.len());
     for CurrentService { id, spec, .. } in services {
         if last_task(context, id).await?.is_some_and(|task| task.state == TaskState::Complete.as_str()) {
             print_stderr(&format!(
