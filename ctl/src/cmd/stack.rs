@@ -111,10 +111,17 @@ async fn resources_of(context: &CommandContext, stack: &str, specs: &[ServiceSpe
     let has_networks = specs.iter().any(ServiceSpec::uses_cluster_networks);
     let networks = if has_networks { network::list(context).await? } else { Vec::new() };
     let backups = backups.into_iter().filter_map(|row| Some((row.volume, row.settings?)));
+    let (backups, others): (Vec<_>, Vec<_>) = backups.partition(|(_, settings)| settings.stack == stack);
+    let is_mounted = |name: &String| specs.iter().flat_map(|spec| &spec.mounts).any(|mount| mount.source == *name);
+    for (name, _) in others.iter().filter(|(name, _)| is_mounted(name)) {
+        print_stderr(&format!(
+            "warning: {name}: its backups were not set up by this stack, so the file lacks them; `goatctl volume backups` shows them"
+        ));
+    }
     let networks = networks.into_iter().map(|(network, _)| (network.name.clone(), network));
     Ok(StackResources {
         networks: networks.filter(|(_, it)| it.labels.get(STACK_LABEL).is_some_and(|other| other == stack)).collect(),
-        backups: backups.filter(|(_, settings)| settings.stack == stack).collect(),
+        backups: backups.into_iter().collect(),
     })
 }
 

@@ -415,3 +415,9 @@ def test_a_load_that_fails_at_once_does_not_wait_for_the_rest_of_its_dump(cluste
     back_up(cluster, *DUMP, *store_flags(directory))
     load = ["--load", "sh -c 'echo no such role; exit 1'", "--wait-timeout", "45s"]
     expect(cluster.refusal("volume", "restore", "data", "--force", *load), "no such role")
+
+
+def test_an_exported_stack_names_the_backups_that_it_lacks(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("shop-db", "true", "--mount", "data:/data", "--label", "com.docker.stack.namespace=shop")
+    back_up(cluster, "--pause", "--schedule", "0 3 * * *", *store_flags(directory))
+    expect(cluster.attempt("stack", "export", "shop").stderr, "data: its backups were not set up by this stack")
