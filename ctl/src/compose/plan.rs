@@ -255,6 +255,9 @@ impl fmt::Display for PlannedService {
                 let spec = self.change.as_ref().and_then(|change| change.spec.as_ref());
                 let program =
                     spec.map_or("", |spec| if spec.image.is_empty() { &spec.command[0] } else { &spec.image });
+                if spec.is_some_and(|spec| spec.mode == Mode::Global) {
+                    return write!(f, "+ {name}: {program}, on each node");
+                }
                 write!(f, "+ {name}: {program}, replicas {}", spec.map_or(0, |spec| spec.replicas()))
             }
             Effect::Updated(fields) => write!(f, "~ {name}: {}", fields.join(", ")),
