@@ -82,7 +82,7 @@ pub struct VolumeBackups {
     /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
-    /// The paths at which tasks mounted the volume when a dump was made last.
+    /// The targets of `dump_mounts`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dump_targets: Vec<String>,
     /// The target and the subpath of each mount through which the last regular dump may have read the volume.

@@ -421,3 +421,14 @@ def test_an_exported_stack_names_the_backups_that_it_lacks(cluster: Cluster, dir
     cluster.create_container_service("shop-db", "true", "--mount", "data:/data", "--label", "com.docker.stack.namespace=shop")
     back_up(cluster, "--pause", "--schedule", "0 3 * * *", *store_flags(directory))
     expect(cluster.attempt("stack", "export", "shop").stderr, "data: its backups were not set up by this stack")
+
+
+def test_no_command_runs_in_a_reader_with_its_own_data_at_that_path(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    cluster.create_container_service("new", DATABASE, "--mount", "other:/data", "--mount", "data:/old:ro")
+    back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
+    cluster.goatctl("service", "scale", "db", "0")
+    expect(cluster.refusal("volume", "backup", "data"), "may reach other data")
+    cluster.goatctl("service", "update", "new", "--mount-rm", "/old", "--mount-add", "data:/old", "--monitor", "0")
+    cluster.refusal("volume", "restore", "data", "--force")
+    assert (cluster.files("other") / "db").read_text() == "none\n"

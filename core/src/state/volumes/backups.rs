@@ -11,7 +11,7 @@ use crate::model::notice::NoticeKind;
 use crate::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
 use crate::model::validate::transfers::{validate_backup_settings, validate_volume_name};
 use crate::model::volume::{MAX_PER_SERVICE, may_be_named};
-use crate::model::{FileKind, LifeId, Version, Volume};
+use crate::model::{FileKind, LifeId, ServiceSpec, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
 use crate::state::command::{Answer, Refusal};
 use crate::state::keys::Key;
@@ -200,11 +200,11 @@ pub(super) fn record_success(
         row.failure = None;
     }
     if has_lives && let BackupMethod::Dump { service, .. } = &settings.method {
-        row.dump_targets = mounts_of(apply.state, volume, "").into_iter().map(|(target, _)| target).collect();
-        row.dump_targets.dedup();
         // Next to a schedule of files, the dumps by hand are the only ones.
         if !is_other || !matches!(before.settings.method, BackupMethod::Dump { .. }) {
             row.dump_mounts = mounts_of(apply.state, volume, service);
+            row.dump_targets = row.dump_mounts.iter().map(|(target, _)| target.clone()).collect();
+            row.dump_targets.dedup();
         }
     }
     if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
@@ -234,12 +234,19 @@ fn saved_copy(apply: &Apply<'_>, volume: &str) -> Option<SavedCopy> {
     Some(SavedCopy { node: copy.node, last_use: copy.last_use, at_ms: apply.now_ms })
 }
 
-/// Returns the first few targets and subpaths with which the tasks of a service mount a volume; those of all if `service` is empty.
+/// Returns the first few targets and subpaths with which the tasks of a service mount a volume. If `service` is empty,
+/// those of the servers that write it, since the dump has run in one of them.
 fn mounts_of(state: &State, name: &str, service: &str) -> Vec<(String, String)> {
     let names = [name.to_owned()];
     let specs = state.tasks_mounting(&names).filter_map(|task| state.spec_of(task));
-    let specs = specs.filter(|spec| service.is_empty() || spec.name == service);
-    let mounts = specs.flat_map(|spec| spec.mounts.iter().filter(|mount| may_be_named(mount, spec, name)));
+    let mut specs: Vec<_> = specs.filter(|spec| service.is_empty() || spec.name == service).collect();
+    let is_writing_server = |spec: &ServiceSpec| {
+        !spec.runs_once() && spec.mounts.iter().any(|mount| !mount.read_only && may_be_named(mount, spec, name))
+    };
+    if specs.iter().any(|spec| is_writing_server(spec)) {
+        specs.retain(|spec| is_writing_server(spec));
+    }
+    let mounts = specs.iter().flat_map(|spec| spec.mounts.iter().filter(|mount| may_be_named(mount, spec, name)));
     let paths: BTreeSet<_> = mounts.map(|mount| (mount.target.clone(), mount.subpath.clone())).collect();
     paths.into_iter().take(MAX_PER_SERVICE).collect()
 }
