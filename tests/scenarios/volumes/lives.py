@@ -432,3 +432,15 @@ def test_no_command_runs_in_a_reader_with_its_own_data_at_that_path(cluster: Clu
     cluster.goatctl("service", "update", "new", "--mount-rm", "/old", "--mount-add", "data:/old", "--monitor", "0")
     cluster.refusal("volume", "restore", "data", "--force")
     assert (cluster.files("other") / "db").read_text() == "none\n"
+
+
+def test_an_empty_start_does_not_enter_a_store_that_is_mounted_late(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "")
+    back_up(cluster, *DUMP, *store_flags(directory))
+    store = directory / "store"
+    store.rename(directory / "hidden")
+    (directory / "dump").write_text("rows")
+    restic(store, "init")
+    restic(store, "backup", "--host", "data", "--tag", "goat,cluster=lost,method=dump", directory / "dump")
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    assert len(json.loads(restic(store, "snapshots", "--json"))) == 1

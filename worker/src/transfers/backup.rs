@@ -164,8 +164,10 @@ async fn open_store(
     job.note("opening the store");
     let mut earlier = restic.open_for_backup(name, backup.may_create).await?;
     earlier.retain(|snapshot| !snapshot.is_of_any(&backup.failed_transfers));
+    // The known backups went into another store of this name, as into the directory below a share that was not mounted.
+    let is_other_store = backup.has_known_backup && earlier.iter().all(|it| it.stored().cluster != origin.cluster);
     // Only the store knows the backups of another cluster. A restore from those of another volume brings a life that these lack.
-    if !origin.is_confirmed && !order.is_life_recorded {
+    if !origin.is_confirmed && (is_other_store || !order.is_life_recorded) {
         catalogue(&earlier).check_life(name, origin.life).map_err(Error::permanent)?;
     }
     // Managers that were recovered from a snapshot may have gone back to the copy that a move has left.

@@ -232,6 +232,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 environment,
                 settings: Some(settings),
                 may_create,
+                has_known_backup: known.is_some_and(|known| known.last.is_some()),
                 is_confirmed: row.is_confirmed,
                 is_store_read,
                 started_at_ms: row.started_at_ms,
