@@ -13,7 +13,7 @@ use goat_core::model::{FailureReason, TaskId};
 use tar::EntryType;
 use tracing::{info, warn};
 
-use super::list::{Access, Intent, KEPT, List, Node, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
+use super::list::{Access, Intent, KEPT, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
 use super::merge::{Found, Merge, Plan};
 use super::{inodes, space};
 use crate::runtime::Error;
@@ -324,6 +324,7 @@ impl<'a> Directory<'a> {
             is_rollback: true,
             task_user: None,
             unwanted: open.added.iter().filter(|path| volume_access::is_inside(path)).cloned().collect(),
+            matched: Nodes::new(),
             has_writers: true,
             kept_dir: kept_dir(task),
             former_owner: None,

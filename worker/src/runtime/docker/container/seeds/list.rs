@@ -277,6 +277,8 @@ pub(super) struct Outcome {
     pub skipped: BTreeSet<PathBuf>,
     /// The paths that keep another content than the project's, since a volume without a list has only data.
     pub left: Vec<PathBuf>,
+    /// The changed files that had their new content already, as after `goatctl cp` into the project.
+    pub matched: Nodes,
 }
 
 /// A merge that a rollback can take back.
@@ -289,6 +291,9 @@ pub(super) struct PastMerge {
     pub added: Vec<PathBuf>,
     /// The paths whose earlier versions were set aside, each with its new place.
     pub kept: BTreeMap<PathBuf, PathBuf>,
+    /// See [`Outcome::matched`].
+    #[serde(default)]
+    pub matched: Nodes,
 }
 
 /// A merge that may still be undone. The file [`UNDO`] has what it has replaced.
@@ -511,6 +516,7 @@ impl List {
                 to: seed.revision.clone(),
                 added: outcome.added.clone(),
                 kept: outcome.kept.clone(),
+                matched: outcome.matched.clone(),
             });
             next.history.drain(..next.history.len().saturating_sub(MAX_HISTORY));
         }

@@ -8,6 +8,7 @@
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
 //! | new, or other content or type | open for writing, and changed or only borrowed | none: the next merge tries again |
 //! | another type, or taken back | a running task has a mount there | none |
+//! | taken back | had the later content before that was sent | none: it is the program's |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -61,6 +62,8 @@ pub(super) struct Merge<'a> {
     pub task_user: Option<u64>,
     /// The paths to delete, unless they are wanted.
     pub unwanted: BTreeSet<PathBuf>,
+    /// [`Outcome::matched`] of the merges that are taken back.
+    pub matched: Nodes,
     /// Whether a program may have files open. A file that only gets another mode may be written again, which would lose its writes.
     pub has_writers: bool,
     /// The directory for the program's versions.
@@ -105,6 +108,7 @@ impl<'a> Merge<'a> {
             intent: if taken_back.is_some() && seed.intent == Intent::Contents { Intent::Modes } else { seed.intent },
             is_rollback: taken_back.is_some(),
             task_user: seed.task_user,
+            matched: taken_back.iter().flatten().flat_map(|merge| merge.matched.clone()).collect(),
             unwanted: taken_back
                 .into_iter()
                 .flatten()
@@ -206,7 +210,11 @@ impl<'a> Merge<'a> {
         // The content stays if it is right, or if only the program has changed it.
         let is_complete = is_dir(present) && is_dir(wanted) || !found.incomplete.contains(path);
         let is_right = is_complete && Node::of(present).has_content_of(&Node::of(wanted));
-        if is_right || !is_needed || self.sent.is_none() {
+        if is_right && is_needed && sent.is_some() && !is_dir(wanted) {
+            plan.outcome.matched.insert(path.clone(), Node::of(wanted));
+        }
+        let is_of_program = self.matched.get(path).zip(sent).is_some_and(|(own, sent)| own.has_content_of(sent));
+        if is_right || !is_needed || is_of_program || self.sent.is_none() {
             if self.sent.is_none() && !is_right {
                 plan.outcome.left.push(path.clone());
             }

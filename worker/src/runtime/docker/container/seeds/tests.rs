@@ -238,3 +238,16 @@ fn an_empty_directory_gets_its_first_owner_and_keeps_a_later_one() {
     assert!(empty.replaces_access(of(472)));
     assert!(!empty.replaces_access(Access { mode: 0o777, ..of(1000) }));
 }
+
+#[test]
+fn a_rollback_leaves_a_file_that_the_project_has_taken_from_the_program() {
+    let (first, second) = (filled("a=1 db=seed"), seed("a=2 db=rows"));
+    let list = first.after(&second, &plan(&first, &second, &found("a=1 db=rows")).outcome);
+    for present in ["a=2 db=rows", "a=2 db=more"] {
+        assert_eq!(text(&plan(&list, &seed("a=1 db=seed"), &found(present))), "a=1:644");
+    }
+
+    let third = seed("a=2 db=edited");
+    let list = list.after(&third, &plan(&list, &third, &found("a=2 db=rows")).outcome);
+    assert_eq!(text(&plan(&list, &second, &found("a=2 db=edited"))), "db=rows:644");
+}
