@@ -1,7 +1,10 @@
 //! Packs and unpacks the files of a volume with the node's GNU tar, which keeps owners, links, devices and extended attributes.
 
+use std::fs::DirEntry;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -10,6 +13,8 @@ use tokio::process::{Child, Command};
 use tokio_util::io::ReaderStream;
 
 use super::error::Error;
+use super::file_search;
+use super::job::blocking;
 use super::output::ErrorOutput;
 use crate::runtime::{self, LogChunk, LogStream};
 
@@ -35,14 +40,38 @@ pub(super) fn unpack(dir: &Path) -> Result<Child, Error> {
     )
 }
 
-/// Returns an archive of a directory. It ends with an error if a file has changed while it was read.
+/// Returns an archive of a directory. It ends with an error if a file has changed while it was read, or was moved meanwhile.
 pub(super) fn pack(dir: &Path) -> Result<LogStream, Error> {
+    let began = SystemTime::now();
     let mut child = start(&["--create", "--format=posix", "."], dir, Stdio::null(), Stdio::piped())?;
     let parts = ReaderStream::with_capacity(child.stdout.take().expect("it is piped"), PART_BYTES).map_err(Error::from);
+    let dir = dir.to_owned();
+    let checked = async move {
+        wait(child).await?;
+        blocking(move || check_nothing_has_moved(&dir, began)).await
+    };
     // Its errors are read meanwhile, so that it cannot block on them.
-    let end = stream::once(wait(child)).filter_map(|ended| std::future::ready(ended.err().map(Err)));
+    let end = stream::once(checked).filter_map(|ended| std::future::ready(ended.err().map(Err)));
     let chunks = with_held_end(stream::select(parts, end).boxed()).map_ok(|data| LogChunk { is_stderr: false, data });
     Ok(chunks.map_err(|error| runtime::Error::agent(error.text)).boxed())
+}
+
+/// tar does not notice a file that moves into a directory which it has read. A move changes only the time of the file's status.
+fn check_nothing_has_moved(dir: &Path, began: SystemTime) -> Result<(), Error> {
+    let has_moved = |entry: &DirEntry| {
+        let found = entry.metadata()?;
+        let changed = UNIX_EPOCH + Duration::new(found.ctime().try_into().unwrap_or(0), found.ctime_nsec() as u32);
+        if !(began..=SystemTime::now()).contains(&changed) || found.modified()? >= began {
+            return Ok(false);
+        }
+        // Another owner or mode leaves the directory as it is.
+        let parent = entry.path().with_file_name(".").metadata()?;
+        Ok(parent.modified()? >= began)
+    };
+    match file_search::find(dir, has_moved)? {
+        Some(path) => Err(Error::permanent(format!("{path:?} was moved or changed during the export"))),
+        None => Ok(()),
+    }
 }
 
 /// Passes on the last bytes only if no error follows. tar ends an archive properly even if it has left files out, and a reader
@@ -73,6 +102,25 @@ pub(super) async fn wait(mut child: Child) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_old_file_under_a_new_name_fails_an_export() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let began = SystemTime::now() - Duration::from_secs(60);
+        let file = std::fs::File::create(dir.path().join("new")).expect("created");
+        assert!(
+            check_nothing_has_moved(dir.path(), began).is_ok(),
+            "a file that is newer than the export may be missing"
+        );
+
+        file.set_modified(UNIX_EPOCH).expect("set");
+        std::fs::rename(dir.path().join("new"), dir.path().join("read")).expect("moved");
+        assert!(check_nothing_has_moved(dir.path(), began).is_err_and(|error| error.text.contains("read")));
+        assert!(check_nothing_has_moved(dir.path(), SystemTime::now()).is_ok());
+
+        std::fs::File::open(dir.path()).and_then(|dir| dir.set_modified(UNIX_EPOCH)).expect("set");
+        assert!(check_nothing_has_moved(dir.path(), began).is_ok(), "only the file's status has changed");
+    }
 
     #[tokio::test]
     async fn only_an_archive_without_an_error_gets_its_end() {
