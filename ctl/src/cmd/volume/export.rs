@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use goat_core::model::volume::{anonymous_data, may_be_named};
@@ -83,6 +84,14 @@ fn check_is_elsewhere(destination: &Path) -> Result<(), Failure> {
     if destination.canonicalize().is_ok_and(|path| std::env::current_dir().is_ok_and(|current| current == path)) {
         return Err(Failure::usage("an export cannot take the place of the current directory")
             .with_hint("name a new directory, such as ./files"));
+    }
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    if destination.is_dir() && device(destination) != device(&destination.join("..")) {
+        return Err(Failure::usage(format!(
+            "an export cannot take the place of the mount point {}",
+            destination.display()
+        ))
+        .with_hint(format!("name a new directory, such as {}", destination.join("files").display())));
     }
     Ok(())
 }
@@ -281,6 +290,11 @@ mod tests {
     fn the_current_directory_is_not_replaced() {
         assert!(check_is_elsewhere(Path::new(".")).is_err());
         assert_eq!(check_is_elsewhere(Path::new("./files")), Ok(()));
+    }
+
+    #[test]
+    fn a_mount_point_is_refused_before_the_download() {
+        assert!(check_is_elsewhere(Path::new("/proc")).is_err_and(|failure| failure.message.contains("mount point")));
     }
 
     #[test]
