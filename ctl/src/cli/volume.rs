@@ -212,7 +212,7 @@ pub struct RestoreArgs {
 pub struct VolumeImportArgs {
     /// Name of the volume
     pub name: String,
-    /// A directory, a tar archive without compression, or - for an archive on standard input
+    /// A directory, a tar archive (plain or with gzip), or - for an archive on standard input
     pub source: PathBuf,
     /// Name or full ID of the target [default: the volume's node if it is ready, otherwise one on which its tasks fit]
     #[arg(long, value_name = "NODE")]

@@ -444,3 +444,16 @@ def test_an_empty_start_does_not_enter_a_store_that_is_mounted_late(cluster: Clu
     restic(store, "backup", "--host", "data", "--tag", "goat,cluster=lost,method=dump", directory / "dump")
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     assert len(json.loads(restic(store, "snapshots", "--json"))) == 1
+
+
+def test_a_compressed_archive_replaces_files_only_if_its_checksum_is_right(cluster: Cluster, directory: Path) -> None:
+    photo = os.urandom(200_000)
+    (directory / "photo").write_bytes(photo)
+    archive = directory / "data.tar.gz"
+    run("tar", "-C", directory, "-czf", archive, "photo")
+    cluster.goatctl("volume", "import", "data", archive)
+    with archive.open("r+b") as file:
+        file.seek(100_000)
+        file.write(b"damage")
+    expect(cluster.refusal("volume", "import", "data", archive, "--force"), "has not replaced any file")
+    assert (cluster.files("data") / "photo").read_bytes() == photo

@@ -9,6 +9,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
 use tar::{Archive, Builder, Entry, EntryType, Header};
@@ -26,6 +27,7 @@ use crate::exit::{Failure, print_stderr};
 const QUEUED_PARTS: usize = 16;
 /// The place of the word `ustar` in the first block of an archive.
 const MAGIC_AT: usize = 257;
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const BLOCK_BYTES: u64 = 512;
 /// The place of an entry's type in its header.
 const TYPE_AT: usize = 156;
@@ -126,16 +128,21 @@ impl Source {
             return Err(Failure::usage("--owner is only for a directory; an archive has its own owners"));
         }
         let mut head = read_block(&mut input).map_err(failed)?;
+        // Behind a pipe, the error about a wrong checksum would not stop the import.
+        if head.starts_with(GZIP_MAGIC) {
+            input = Box::new(MultiGzDecoder::new(io::Cursor::new(head).chain(input)));
+            head = read_block(&mut input).map_err(failed)?;
+        }
         // The label of `tar -V` is no file, and its header has neither the word nor a size.
         if head.get(TYPE_AT) == Some(&b'V') {
             head = read_block(&mut input).map_err(failed)?;
         }
         if head.get(MAGIC_AT..MAGIC_AT + 5) != Some(b"ustar") {
             return Err(Failure::usage(format!(
-                "{} is neither a directory nor a tar archive without compression",
+                "{} is neither a directory nor a tar archive, plain or with gzip",
                 path.display()
             ))
-            .with_hint("unpack a compressed one on the way, as in `zcat data.tar.gz | goatctl volume import NAME -`"));
+            .with_hint("for another compression, check it first, as in `xz -t data.tar.xz && xzcat data.tar.xz | goatctl volume import NAME -`"));
         }
         Ok(Self::Archive(Box::new(io::Cursor::new(head).chain(input))))
     }
