@@ -16,7 +16,7 @@ use tar::{Archive, Builder, Entry, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{backup, set_aside, steps, transfer};
+use super::{backup, restore, set_aside, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
@@ -92,7 +92,7 @@ async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImport
             other.name
         ));
     }
-    steps::name_completed(context, name, &steps::with_their_stacks(context, services).await?).await?;
+    restore::warn_about_users(context, name, &volumes).await?;
     if backup::stored(&context.client, name).await?.is_some_and(|row| !row.life.is_empty()) {
         print_stderr(&format!(
             "warning: the backups of {name} pause after an import; if this data is to stay, run `goatctl volume backup {name} --confirm`; \

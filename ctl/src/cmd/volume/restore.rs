@@ -139,13 +139,17 @@ fn keeps_later_tables(command: &[String]) -> bool {
     calls.iter().any(|call| call.has("clean")) && !calls.iter().any(|call| call.has("create"))
 }
 
-/// Names the services that will not see the restored data, or not run again with it.
-async fn warn_about_users(context: &CommandContext, volume: &str, volumes: &[Volume]) -> Result<(), Failure> {
+/// Names the services that will not see restored or imported data, or not run again with it.
+pub(super) async fn warn_about_users(
+    context: &CommandContext,
+    volume: &str,
+    volumes: &[Volume],
+) -> Result<(), Failure> {
     if let Some(used) = mounted_instead(volumes, volume) {
         print_stderr(&unmounted_warning(volume, &used));
     } else if let Some(outer) = mounted_around(volumes, volume) {
         print_stderr(&format!(
-            "warning: no service mounts {volume}, since its directory is now a part of {outer}; to use the restored files, save them with \
+            "warning: no service mounts {volume}, since its directory is now a part of {outer}; to use the new files, save them with \
              `goatctl volume export {volume} DIR`, and copy them into the task with `goatctl cp`"
         ));
     }
@@ -156,7 +160,7 @@ async fn warn_about_users(context: &CommandContext, volume: &str, volumes: &[Vol
 fn unmounted_warning(volume: &str, used: &str) -> String {
     format!(
         "warning: no service mounts {volume}, since the stack has {used} for that directory; save that with \
-         `goatctl volume export {used} {used}.tar`; a restore into it needs --as and --force, since it replaces all its files"
+         `goatctl volume export {used} {used}.tar`; a restore into it needs --as and --force, and an import --force, since they replace all its files"
     )
 }
 
