@@ -457,3 +457,12 @@ def test_a_compressed_archive_replaces_files_only_if_its_checksum_is_right(clust
         file.write(b"damage")
     expect(cluster.refusal("volume", "import", "data", archive, "--force"), "has not replaced any file")
     assert (cluster.files("data") / "photo").read_bytes() == photo
+
+
+def test_a_move_back_warns_before_an_emptied_volume_replaces_the_last_copy(cluster: Cluster) -> None:
+    create_database(cluster, "rows")
+    first = cluster.node_of("data")
+    cluster.goatctl("volume", "move", "data", "--monitor", "0")
+    cluster.goatctl("service", "scale", "db", "0")
+    (cluster.files("data") / "db").unlink()
+    expect(cluster.attempt("volume", "move", "data", "--to", first, "--force").stderr, "may be the last one")

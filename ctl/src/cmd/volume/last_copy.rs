@@ -3,7 +3,7 @@
 use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
 
 use crate::client::{Control, NodeOperationsClient};
-use crate::cmd::volume_sizes;
+use crate::cmd::{confirmation, volume_sizes};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 
@@ -35,6 +35,29 @@ pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, 
         .with_hint(format!(
             "save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`; --force deletes it"
         )))
+}
+
+/// Warns if a move to `to` replaces an earlier copy that may be the last one, and asks on a terminal.
+pub(super) async fn confirm_move(
+    context: &CommandContext,
+    volumes: &[Volume],
+    names: &[String],
+    to: &str,
+) -> Result<(), Failure> {
+    let copies = || volumes.iter().filter(|copy| names.contains(&copy.name) && copy.node_state == "ready");
+    // A copy that was set aside has a question of its own.
+    let earlier = copies().filter(|copy| copy.is_spare && !copy.is_diverged && !copy.is_made_for_reader);
+    for spare in earlier.filter(|copy| to.is_empty() || copy.node == to || copy.node_id == to) {
+        let Volume { name, node, .. } = spare;
+        let Some(home) = copies().find(|copy| copy.name == *name && !copy.is_spare) else { continue };
+        let Err(doubt) = check_is_not_last(context, spare, home).await else { continue };
+        print_stderr(&format!("warning: {}; a move to {node} replaces it", doubt.message));
+        if confirmation::declines("Move the volume anyway?")? {
+            return Err(Failure::failed("nothing was changed: not confirmed")
+                .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to remove a node whose earlier copy may be the last one. The managers know lost nodes, but not what a ready one lacks.

@@ -260,6 +260,7 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
             left.clone()
         };
         set_aside::confirm_replacement(&volumes, &moved, &node)?;
+        super::last_copy::confirm_move(context, &volumes, &moved, &node).await?;
     }
     let started =
         start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
