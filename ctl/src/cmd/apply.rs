@@ -260,7 +260,7 @@ async fn finish(
     if unbuilt.is_empty() && additions.backups.is_empty() && planned.iter().all(|service| service.change.is_none()) {
         context.out.line("nothing to do: all services match the file")?;
     }
-    addresses.into_iter().try_for_each(|(name, mut addresses)| {
+    addresses.into_iter().filter(|(_, addresses)| !addresses.is_empty()).try_for_each(|(name, mut addresses)| {
         let more = addresses.split_off(addresses.len().min(MAX_SHOWN_ADDRESSES)).len();
         addresses.extend((more > 0).then(|| format!("and {more} more")));
         context.out.line(format_args!("{name}  answers at {}", addresses.join(", ")))

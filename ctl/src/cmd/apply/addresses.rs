@@ -8,11 +8,13 @@ use goat_proto::convert::INGRESS_MODE;
 use goat_proto::v1::{ListTasksRequest, Node, Port};
 
 use crate::client::Client;
+use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::route::await_urls;
 use crate::compose::STACK_LABEL;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
+use crate::rows::spec_of;
 
-/// Returns each service that has routes or published ports, with its addresses.
+/// Returns each service that has routes or published ports, with its addresses. One without replicas has none, and gets a warning.
 pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<String>)>, Failure> {
     let services = client.list_services(None).await?.services.into_iter();
     let specs = services.filter_map(|service| Some((service.id, service.spec?)));
@@ -20,11 +22,20 @@ pub async fn find(client: &Client, stack: &str) -> Result<Vec<(String, Vec<Strin
         .filter(|(_, spec)| !spec.ports.is_empty() || !spec.routes.is_empty())
         .filter(|(_, spec)| spec.labels.get(STACK_LABEL).is_some_and(|it| it == stack))
         .collect();
+    let (stopped, specs): (Vec<_>, Vec<_>) =
+        specs.into_iter().partition(|(_, spec)| spec_of(Some(spec)).is_ok_and(|spec| !has_tasks(&spec)));
+    let mut found = Vec::new();
+    for (_, spec) in stopped {
+        let name = spec.name;
+        print_stderr(&format!(
+            "warning: {name} has 0 replicas, and does not answer; `goatctl service scale {name} 1` starts it"
+        ));
+        found.extend((!spec.routes.is_empty()).then_some((name, Vec::new())));
+    }
     let nodes = if specs.is_empty() { Vec::new() } else { client.list_nodes(None).await?.nodes };
     let routed: Vec<_> =
         specs.iter().filter(|(_, spec)| !spec.routes.is_empty()).map(|(_, spec)| &*spec.name).collect();
     let urls = if routed.is_empty() { Vec::new() } else { await_urls(client, &routed).await? };
-    let mut found = Vec::new();
     for (service, spec) in specs {
         let tasks =
             client.find_tasks(ListTasksRequest { service, ..Default::default() }).await?.unwrap_or_default().tasks;

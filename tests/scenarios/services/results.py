@@ -1,0 +1,38 @@
+"""A command reports the result that its user wants, and not only its own step."""
+
+import json
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import pytest
+from support.cluster import SHELL, Cluster, docker_cluster
+from support.programs import expect
+
+pytestmark = pytest.mark.docker
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    return shared_cluster.reset()
+
+
+def apply_words(directory: Path, service: Mapping[str, object]) -> list[object]:
+    """Writes a stack with the service `shop-app`, and returns the command that applies it."""
+    app = {"image": SHELL, "command": ["sleep", "600"], "stop_grace_period": "0s", "volumes": ["data:/data"], **service}
+    file = directory / "compose.yaml"
+    file.write_text(json.dumps({"name": "shop", "services": {"app": app}, "volumes": {"data": {}}}))
+    return ["apply", "-f", file, "--resolve-image", "never", "--monitor", "0"]
+
+
+def test_a_service_without_replicas_has_no_address(cluster: Cluster, directory: Path) -> None:
+    stopped = {"deploy": {"replicas": 0}, "x-goat": {"routes": ["shop.example.org=8000"]}}
+    ended = cluster.attempt(*apply_words(directory, stopped))
+    assert ended.returncode == 0, ended.stderr
+    assert "answers at" not in ended.stdout
+    expect(ended.stderr, "shop-app has 0 replicas")
