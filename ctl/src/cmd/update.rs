@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use goat_core::model::TaskState;
 use goat_core::spec_diff::{self, FieldChange};
 use goat_core::state::can_keep_tasks;
 use goat_proto::known_fields::declare;
-use goat_proto::v1::{Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
+use goat_proto::v1::{ListTasksRequest, Service, ServiceReply, ServiceSpec, UpdateServiceRequest};
 use goat_system::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
@@ -16,7 +17,7 @@ use super::changed_mounts::{self, KnownData};
 use super::confirmation;
 use super::images::ImageResolver;
 use super::second_writers;
-use super::service::{converge, get};
+use super::service::{converge, get, wait_for_completion};
 use crate::cli::{ConvergeFlags, ReadFlags};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -25,7 +26,7 @@ use crate::option_names::{option_of, with_option_names};
 use crate::rows::spec_of;
 use crate::spec::SpecFlags;
 use crate::spec::list_changes::ListChanges;
-use crate::wait::ChangeKind;
+use crate::wait::{ChangeKind, CompletionWait, WaitOutcome};
 
 /// Delay before retrying after a concurrent update; doubled each time.
 const BACKOFF: Backoff = Backoff::new(30, 750);
@@ -103,6 +104,40 @@ pub async fn update(
     warn_about_mounts(context, &before, &after).await;
     converge(context, &reply, &name, (ChangeKind::Update, flags)).await?;
     print_delayed_effects(&before, &after);
+    if patch == (SpecPatch { force: true, ..SpecPatch::default() }) && !flags.wait.detach {
+        wait_for_migration(context, &reply.id, &after, flags).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the result of a stack's service that has completed before. Another one without restarts may be meant to run for ever.
+async fn wait_for_migration(
+    context: &CommandContext,
+    id: &str,
+    spec: &ServiceSpec,
+    flags: &ConvergeFlags,
+) -> Result<(), Failure> {
+    let Ok(spec) = spec_of(Some(spec)) else { return Ok(()) };
+    if !spec.runs_once() || spec.job.is_some() || spec.stack().is_none() {
+        return Ok(());
+    }
+    let request = ListTasksRequest { service: id.to_owned(), all: true, ..Default::default() };
+    let mut tasks = context.client.find_tasks(request).await?.unwrap_or_default().tasks;
+    tasks.sort_by_key(|task| task.attempt);
+    let has_stopped_one = tasks.iter().nth_back(1).is_some_and(|task| task.state() == Some(TaskState::Stopped));
+    let has_state = |state: TaskState| tasks.iter().any(|task| task.state() == Some(state));
+    let name = &spec.name;
+    if has_state(TaskState::Complete) && !has_stopped_one {
+        if wait_for_completion(context, CompletionWait::new(id, name), flags).await? == WaitOutcome::Reached
+            && !flags.wait.quiet
+        {
+            print_stderr(&format!("{name} has completed"));
+        }
+    } else if has_state(TaskState::Running) {
+        print_stderr(&format!(
+            "note: {name} still runs; if it is a migration, `goatctl service ps {name}` shows its result"
+        ));
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from support.cluster import SHELL, Cluster, docker_cluster
 from support.programs import expect
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
 
@@ -36,3 +37,11 @@ def test_a_service_without_replicas_has_no_address(cluster: Cluster, directory: 
     assert ended.returncode == 0, ended.stderr
     assert "answers at" not in ended.stdout
     expect(ended.stderr, "shop-app has 0 replicas")
+
+
+def test_the_restart_of_a_migration_ends_with_its_result(cluster: Cluster, directory: Path) -> None:
+    script = "if [ -e /data/table ]; then sleep 3; echo already exists; exit 1; fi; : >/data/table"
+    migration = {"restart": "no", "command": ["sh", "-c", script], "deploy": {"update_config": {"monitor": "0s"}}}
+    cluster.goatctl(*apply_words(directory, migration))
+    wait_until("it has completed", lambda: "complete" in cluster.goatctl("service", "ps", "shop-app"))
+    expect(cluster.refusal("service", "restart", "shop-app", "--monitor", "0"), "already exists")
