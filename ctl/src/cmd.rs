@@ -11,6 +11,7 @@ pub mod cluster;
 mod confirmation;
 pub mod context;
 pub mod copy;
+mod data_directory;
 pub mod debug;
 pub mod docker_context;
 pub mod docker_socket;

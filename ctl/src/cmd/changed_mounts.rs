@@ -4,6 +4,7 @@
 //! | the mount had | and gets | result |
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
+//! | such data, with the files of PostgreSQL | another `PGDATA` | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
 //! | such data | any other mount or a sent directory below it | a warning |
@@ -72,6 +73,8 @@ pub struct MountChange {
     /// A description of what the target gets.
     pub new: String,
     pub needs_consent: bool,
+    /// Whether the mount stays, and a variable leads the program elsewhere.
+    pub is_of_variable: bool,
 }
 
 impl fmt::Display for MountChange {
@@ -90,6 +93,7 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         let data = Path::new(&source).join(&old.subpath);
         if new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data) {
             changes.extend(hidden_parts(old, before, after, known));
+            changes.extend(other_directory(old, before, after, known));
             continue;
         }
         // A volume that ties its task is recorded with the first task, so without a record it has no data.
@@ -110,10 +114,22 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
             old: Mount { source, ..old.clone() },
             new: describe_target(after, &old.target, known),
             needs_consent: (is_recorded || is_on_server(old, before)) && !after.placement.allow_empty_volumes,
+            is_of_variable: false,
         });
     }
     changes.extend(before.mounts.iter().filter_map(|old| other_options(old, before, after)));
     changes
+}
+
+fn other_directory(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Option<MountChange> {
+    let has_data = known.has(old, before) || is_on_server(old, before);
+    Some(MountChange {
+        new: super::data_directory::change(old, before, after).filter(|_| has_data)?,
+        service: after.name.clone(),
+        old: Mount { source: source_of(old, before), ..old.clone() },
+        needs_consent: !after.placement.allow_empty_volumes,
+        is_of_variable: true,
+    })
 }
 
 /// Returns the change of a mount that keeps the name of its volume, at any target, and changes or drops its driver or options.
@@ -152,6 +168,7 @@ fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Opti
         new: text.into(),
         // A plain mount may be meant to use the volume as it is, as an external one does.
         needs_consent: stays_in_memory || (!is_plain && is_lasting(old, before)),
+        is_of_variable: false,
     })
 }
 
@@ -184,6 +201,7 @@ fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &
             old: Mount { source: source.clone(), target: target.into(), subpath, ..old.clone() },
             new: describe_target(after, target, known),
             needs_consent: may_be_empty && !after.placement.allow_empty_volumes,
+            is_of_variable: false,
         })
     };
     let sent = after.files.iter().filter(|file| file.is_archive && mount_at(after, &file.target).is_none());

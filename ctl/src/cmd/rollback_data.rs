@@ -37,7 +37,7 @@ async fn revisions_of(client: &Client, reference: &str) -> Result<Vec<Revision>,
 pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: bool) -> Result<(), Failure> {
     let revisions = revisions_of(client, reference).await?;
     let Some((current, earlier)) = revisions.split_last() else { return Ok(()) };
-    if earlier.iter().all(|revision| revision.spec.mounts == current.spec.mounts) {
+    if earlier.iter().all(|revision| super::data_directory::is_same(&revision.spec, &current.spec)) {
         return Ok(());
     }
     // Without a target, the managers refuse the rollback.

@@ -245,7 +245,7 @@ fn field_name(change: &FieldChange) -> String {
 async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &ServiceSpec) {
     let [Ok(before), Ok(after)] = [before.spec.as_ref(), Some(after)].map(spec_of) else { return };
     second_writers::warn(&context.client, &before, &after).await;
-    if before.mounts == after.mounts {
+    if super::data_directory::is_same(&before, &after) {
         return;
     }
     // The update was accepted, so a failed read must not end the command.

@@ -45,3 +45,12 @@ def test_the_restart_of_a_migration_ends_with_its_result(cluster: Cluster, direc
     cluster.goatctl(*apply_words(directory, migration))
     wait_until("it has completed", lambda: "complete" in cluster.goatctl("service", "ps", "shop-app"))
     expect(cluster.refusal("service", "restart", "shop-app", "--monitor", "0"), "already exists")
+
+
+def test_another_directory_for_postgresql_needs_force(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl(*apply_words(directory, {"environment": {"PGDATA": "/data"}}))
+    changed = apply_words(directory, {"environment": {"PGDATA": "/data/pgdata"}})
+    expect(cluster.refusal(*changed), "another PGDATA", "leave the variable as it was")
+    cluster.goatctl(*changed, "--force")
+    wait_until("the update has completed", lambda: cluster.goatctl("service", "history", "shop-app").count("completed") == 2)
+    expect(cluster.refusal("service", "rollback", "shop-app"), "another PGDATA")
