@@ -52,6 +52,8 @@ pub use options::Options;
 
 /// A leader transfers leadership before it exits; a worker exits immediately.
 pub(crate) const STOP_GRACE: Duration = Duration::from_secs(8);
+/// Docker first stops its containers, which have 10 s by default, and allows itself 5 s more.
+const DAEMON_STOP_GRACE: Duration = Duration::from_secs(20);
 
 /// The state of a member's process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -232,7 +234,8 @@ impl Cluster {
     /// Stops a member with SIGTERM. A worker's tasks keep running.
     pub async fn stop(&self, name: &str) -> Result<(), Error> {
         let part = self.layout.part(name)?;
-        let in_time = self.take(name).await?.stop(STOP_GRACE).await?;
+        let grace = if part.member().is_some() { STOP_GRACE } else { DAEMON_STOP_GRACE };
+        let in_time = self.take(name).await?.stop(grace).await?;
         if let Some(member) = part.member() {
             self.links.close(member).await;
         }
@@ -242,7 +245,7 @@ impl Cluster {
         let log = self.layout.log_path(name);
         Err(Error::failed(format!(
             "{name} did not exit within {} s and was killed; see {}",
-            STOP_GRACE.as_secs(),
+            grace.as_secs(),
             log.display()
         )))
     }
