@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod export;
+mod gzip;
 pub mod import;
 pub mod last_copy;
 pub mod restore;

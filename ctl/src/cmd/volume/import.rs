@@ -9,14 +9,13 @@ use std::path::{Component, Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
 use tar::{Archive, Builder, Entry, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{backup, restore, set_aside, steps, transfer};
+use super::{backup, gzip, restore, set_aside, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::command_context::CommandContext;
@@ -27,7 +26,6 @@ use crate::exit::{Failure, print_stderr};
 const QUEUED_PARTS: usize = 16;
 /// The place of the word `ustar` in the first block of an archive.
 const MAGIC_AT: usize = 257;
-const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 const BLOCK_BYTES: u64 = 512;
 /// The place of an entry's type in its header.
 const TYPE_AT: usize = 156;
@@ -129,8 +127,8 @@ impl Source {
         }
         let mut head = read_block(&mut input).map_err(failed)?;
         // Behind a pipe, the error about a wrong checksum would not stop the import.
-        if head.starts_with(GZIP_MAGIC) {
-            input = Box::new(MultiGzDecoder::new(io::Cursor::new(head).chain(input)));
+        if head.starts_with(gzip::MAGIC) {
+            input = Box::new(gzip::Members::new(io::Cursor::new(head).chain(input)));
             head = read_block(&mut input).map_err(failed)?;
         }
         // The label of `tar -V` is no file, and its header has neither the word nor a size.
