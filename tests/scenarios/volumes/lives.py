@@ -466,3 +466,11 @@ def test_a_move_back_warns_before_an_emptied_volume_replaces_the_last_copy(clust
     cluster.goatctl("service", "scale", "db", "0")
     (cluster.files("data") / "db").unlink()
     expect(cluster.attempt("volume", "move", "data", "--to", first, "--force").stderr, "may be the last one")
+
+
+def test_the_last_part_of_an_archive_is_not_imported(cluster: Cluster, directory: Path) -> None:
+    for name in "ab":
+        (directory / name).write_bytes(os.urandom(100_000))
+    parts = ["-f", directory / "1.tar", "-f", directory / "2.tar"]
+    run("tar", "-C", directory, "--format=posix", "--multi-volume", "--tape-length=150", "-c", *parts, "a", "b")
+    expect(cluster.refusal("volume", "import", "data", directory / "2.tar"), "only a part")

@@ -171,6 +171,18 @@ impl Source {
 const LISTED_DIRECTORY: u8 = b'D';
 const MAX_LISTING_BYTES: u64 = 256 << 20;
 
+/// Refuses a later part of `tar -M`. In the format of POSIX, the last one looks like a whole archive.
+fn check_is_no_continuation(entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
+    let is_continued = |record: tar::PaxExtension<'_>| record.key_bytes() == b"GNU.volume.filename";
+    let is_global = entry.header().entry_type().is_pax_global_extensions() && entry.size() <= MAX_LISTING_BYTES;
+    if is_global && entry.pax_extensions()?.into_iter().flatten().flatten().any(is_continued) {
+        return Err(io::Error::other(
+            "the archive is only a part; unpack all parts with `tar -M`, and import the result",
+        ));
+    }
+    Ok(())
+}
+
 /// Refuses an incremental archive that lacks a file. GNU tar lists such a name after an `N` ("Dumpdir" in its manual).
 fn check_has_listed_files(entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
     let kind = entry.header().entry_type();
@@ -234,6 +246,7 @@ fn copy_archive(input: impl Read, output: impl Write) -> io::Result<()> {
     let read = Archive::new(&mut copy).entries()?.try_fold(Layout::Empty, |layout, entry| {
         let mut entry = entry?;
         check_has_listed_files(&mut entry)?;
+        check_is_no_continuation(&mut entry)?;
         layout.with_entry(&entry)
     });
     if copy.has_ended {
