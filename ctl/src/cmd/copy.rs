@@ -89,7 +89,7 @@ pub(super) fn publish_file(file: &File, to: &Path, rename: impl FnOnce() -> io::
 }
 
 /// One call for each file would take minutes, and the mode of a file may forbid opening it.
-fn sync_file_system(file: &File) -> io::Result<()> {
+pub(super) fn sync_file_system(file: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(file)?;
     #[cfg(not(target_os = "linux"))]

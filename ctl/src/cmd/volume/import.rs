@@ -6,7 +6,7 @@ use std::fs::{File, Metadata};
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use goat_proto::operations::END_OF_IMPORT;
@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{backup, gzip, restore, set_aside, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
+use crate::cmd::copy::sync_file_system;
 use crate::command_context::CommandContext;
 use crate::compose::archive::append_symlink;
 use crate::exit::{Failure, print_stderr};
@@ -34,6 +35,8 @@ const END_OF_ARCHIVE_BYTES: u64 = 1_024;
 /// tar fills its last record with zeros: 10 KiB, unless a user has chosen larger ones.
 const USUAL_PADDING_BYTES: usize = 10 << 10;
 const MAX_PADDING_BYTES: usize = 1 << 20;
+/// The clock that dates files advances once in each tick of the kernel, which lasts up to 10 ms.
+const FILE_CLOCK_LAG: Duration = Duration::from_millis(20);
 
 enum Source {
     Directory { root: PathBuf, owner: Option<(u32, u32)> },
@@ -150,6 +153,10 @@ impl Source {
         match self {
             Self::Archive(input) => copy_archive(input, &mut output)?,
             Self::Directory { root, owner } => {
+                // A write to a mapped page changes the time of its file only if the page was clean. Some file systems refuse this.
+                let began = SystemTime::now();
+                std::thread::sleep(FILE_CLOCK_LAG);
+                let _ = File::open(&root).and_then(|dir| sync_file_system(&dir));
                 let mut packer = Packer {
                     archive: Builder::new(&mut output),
                     root: root.canonicalize().map_err(named(&root))?,
@@ -158,7 +165,7 @@ impl Source {
                     versions: Vec::new(),
                 };
                 packer.add(&root, Path::new("."), &root.metadata().map_err(named(&root))?)?;
-                packer.check_is_unchanged()?;
+                packer.check_is_unchanged(began)?;
                 packer.archive.finish()?;
             }
         }
@@ -324,13 +331,14 @@ struct Packer<W: Write> {
 
 impl<W: Write> Packer<W> {
     /// The archive lacks data that has moved from a path that was not yet read to one that was.
-    fn check_is_unchanged(&self) -> io::Result<()> {
+    fn check_is_unchanged(&self, began: SystemTime) -> io::Result<()> {
         for (path, version) in &self.versions {
             let is_unchanged = match version {
                 Version::Directory(names) => names_in(path).map_err(named(path))? == *names,
                 Version::File { bytes, modified } => {
                     let found = path.metadata().map_err(named(path))?;
-                    found.len() == *bytes && found.modified()? == *modified
+                    let is_new = (began..=SystemTime::now()).contains(modified);
+                    found.len() == *bytes && found.modified()? == *modified && !is_new
                 }
             };
             if !is_unchanged {
@@ -451,9 +459,14 @@ mod tests {
                 versions: Vec::new(),
             };
             packer.add(dir.path(), Path::new("."), &dir.path().metadata().expect("found")).expect("packed");
-            packer.check_is_unchanged().expect("nothing has changed");
+            assert!(packer.check_is_unchanged(SystemTime::UNIX_EPOCH).is_err(), "a file is newer than the import");
+            packer.check_is_unchanged(SystemTime::now()).expect("nothing has changed");
             std::fs::write(dir.path().join(name), "mail").expect("written");
-            assert!(packer.check_is_unchanged().is_err_and(|error| error.to_string().contains("has changed")));
+            assert!(
+                packer
+                    .check_is_unchanged(SystemTime::now())
+                    .is_err_and(|error| error.to_string().contains("has changed"))
+            );
         }
     }
 
