@@ -291,9 +291,6 @@ pub(super) struct PastMerge {
     pub added: Vec<PathBuf>,
     /// The paths whose earlier versions were set aside, each with its new place.
     pub kept: BTreeMap<PathBuf, PathBuf>,
-    /// See [`Outcome::matched`].
-    #[serde(default)]
-    pub matched: Nodes,
 }
 
 /// A merge that may still be undone. The file [`UNDO`] has what it has replaced.
@@ -345,6 +342,9 @@ pub(super) struct List {
     /// The paths that their last merge could not write. goatctl does not restart their services for them again and again.
     #[serde(default)]
     skipped: BTreeSet<PathBuf>,
+    /// [`Outcome::matched`] of all merges, as long as the files have that content.
+    #[serde(default)]
+    pub matched: Nodes,
     /// Outlives the undoing of a loan, since a step that has completed does not run again for the same files.
     #[serde(default)]
     pub prepared: BTreeMap<PathBuf, Prepared>,
@@ -507,6 +507,8 @@ impl List {
             next.sent.extend(node.map(|node| (path, node)));
         }
         next.skipped.extend(outcome.skipped.clone());
+        next.matched.extend(outcome.matched.clone());
+        next.matched.retain(|path, node| next.sent.get(path).is_some_and(|sent| sent.has_content_of(node)));
         if let Some(at) = self.return_point(seed) {
             next.history.truncate(at);
         } else if self.revision != seed.revision && !self.sent.is_empty() {
@@ -516,7 +518,6 @@ impl List {
                 to: seed.revision.clone(),
                 added: outcome.added.clone(),
                 kept: outcome.kept.clone(),
-                matched: outcome.matched.clone(),
             });
             next.history.drain(..next.history.len().saturating_sub(MAX_HISTORY));
         }

@@ -8,7 +8,7 @@
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
 //! | new, or other content or type | open for writing, and changed or only borrowed | none: the next merge tries again |
 //! | another type, or taken back | a running task has a mount there | none |
-//! | taken back | had the later content before that was sent | none: it is the program's |
+//! | other content, or taken back | as it was sent, but there before that | it is set aside without a conflict, then written or deleted |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -62,7 +62,7 @@ pub(super) struct Merge<'a> {
     pub task_user: Option<u64>,
     /// The paths to delete, unless they are wanted.
     pub unwanted: BTreeSet<PathBuf>,
-    /// [`Outcome::matched`] of the merges that are taken back.
+    /// The sent files whose content may be the program's.
     pub matched: Nodes,
     /// Whether a program may have files open. A file that only gets another mode may be written again, which would lose its writes.
     pub has_writers: bool,
@@ -108,7 +108,7 @@ impl<'a> Merge<'a> {
             intent: if taken_back.is_some() && seed.intent == Intent::Contents { Intent::Modes } else { seed.intent },
             is_rollback: taken_back.is_some(),
             task_user: seed.task_user,
-            matched: taken_back.iter().flatten().flat_map(|merge| merge.matched.clone()).collect(),
+            matched: list.map(|list| list.matched.clone()).unwrap_or_default(),
             unwanted: taken_back
                 .into_iter()
                 .flatten()
@@ -213,8 +213,7 @@ impl<'a> Merge<'a> {
         if is_right && is_needed && sent.is_some() && !is_dir(wanted) {
             plan.outcome.matched.insert(path.clone(), Node::of(wanted));
         }
-        let is_of_program = self.matched.get(path).zip(sent).is_some_and(|(own, sent)| own.has_content_of(sent));
-        if is_right || !is_needed || is_of_program || self.sent.is_none() {
+        if is_right || !is_needed || self.sent.is_none() {
             if self.sent.is_none() && !is_right {
                 plan.outcome.left.push(path.clone());
             }
@@ -326,10 +325,11 @@ impl<'a> Merge<'a> {
         // A copy of an open file would lack the writes that follow.
         let is_complete =
             !found.incomplete.contains(path) && !found.being_written.iter().any(|it| it.starts_with(path));
-        if is_complete && found.tree(path).all(|entry| self.is_as_sent(entry) || self.is_placeholder(entry)) {
+        if !is_complete || !found.tree(path).all(|entry| self.is_as_sent(entry) || self.is_placeholder(entry)) {
+            plan.conflicts.push(path.to_owned());
+        } else if !found.tree(path).any(|entry| self.matched.contains_key(&entry.path)) {
             return true;
         }
-        plan.conflicts.push(path.to_owned());
         if is_complete {
             let moved = |entry: &Entry| Entry { path: self.kept_dir.join(&entry.path), ..entry.clone() };
             plan.set_aside.extend(found.tree(path).map(moved));

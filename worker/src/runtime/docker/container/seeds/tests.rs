@@ -240,14 +240,16 @@ fn an_empty_directory_gets_its_first_owner_and_keeps_a_later_one() {
 }
 
 #[test]
-fn a_rollback_leaves_a_file_that_the_project_has_taken_from_the_program() {
-    let (first, second) = (filled("a=1 db=seed"), seed("a=2 db=rows"));
-    let list = first.after(&second, &plan(&first, &second, &found("a=1 db=rows")).outcome);
-    for present in ["a=2 db=rows", "a=2 db=more"] {
-        assert_eq!(text(&plan(&list, &seed("a=1 db=seed"), &found(present))), "a=1:644");
+fn a_file_that_the_project_has_taken_from_the_program_is_set_aside_once() {
+    let merged =
+        |list: List, files, present| list.after(&seed(files), &plan(&list, &seed(files), &found(present)).outcome);
+    let list = merged(filled("a=1"), "a=1 db=seed", "a=1");
+    let list = merged(list, "a=1 db=rows", "a=1 db=rows");
+    for (files, effect) in [("a=1 db=seed", "db=seed:644"), ("a=1", "-db"), ("a=1 db=edited", "db=edited:644")] {
+        let plan = plan(&list, &seed(files), &found("a=1 db=rows"));
+        assert_eq!((text(&plan), plan.conflicts.len()), (format!("kept/db=rows:644 {effect}"), 0));
     }
 
-    let third = seed("a=2 db=edited");
-    let list = list.after(&third, &plan(&list, &third, &found("a=2 db=rows")).outcome);
-    assert_eq!(text(&plan(&list, &second, &found("a=2 db=edited"))), "db=rows:644");
+    let list = merged(list, "a=1 db=edited", "a=1 db=rows");
+    assert_eq!(text(&plan(&list, &seed("a=1 db=again"), &found("a=1 db=edited"))), "db=again:644");
 }
