@@ -25,8 +25,10 @@ pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'
     }
     prefer(&mut services, |it| it.spec.job.is_none() && !is_step(state, &it.spec));
     // The service that has made the dump stays the choice while it has no replicas.
-    if is_load && let Some(known) = state.backups_of(name) {
-        prefer(&mut services, |it| mounts_of(&it.spec, name).any(|mount| known.dump_targets.contains(&mount.target)));
+    if let Some(known) = state.backups_of(name) {
+        let has_path = |it: &Service| mounts_of(&it.spec, name).any(|mount| known.dump_targets.contains(&mount.target));
+        // A writer that has taken its place can dump. A reader with another path would dump something else.
+        prefer(&mut services, |it| has_path(it) || (!is_load && is_writer(it)));
     }
     prefer(&mut services, |it| !is_idle(state, it));
     prefer(&mut services, is_writer);

@@ -428,8 +428,9 @@ def test_no_command_runs_in_a_reader_with_its_own_data_at_that_path(cluster: Clu
     cluster.create_container_service("new", DATABASE, "--mount", "other:/data", "--mount", "data:/old:ro")
     back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
     cluster.goatctl("service", "scale", "db", "0")
-    expect(cluster.refusal("volume", "backup", "data"), "may reach other data")
+    expect(cluster.refusal("volume", "backup", "data"), "no running task")
     cluster.goatctl("service", "update", "new", "--mount-rm", "/old", "--mount-add", "data:/old", "--monitor", "0")
+    expect(cluster.refusal("volume", "backup", "data"), "may reach other data")
     cluster.refusal("volume", "restore", "data", "--force")
     assert (cluster.files("other") / "db").read_text() == "none\n"
 

@@ -240,12 +240,13 @@ fn mounts_of(state: &State, name: &str, service: &str) -> Vec<(String, String)> 
     let names = [name.to_owned()];
     let specs = state.tasks_mounting(&names).filter_map(|task| state.spec_of(task));
     let mut specs: Vec<_> = specs.filter(|spec| service.is_empty() || spec.name == service).collect();
-    let is_writing_server = |spec: &ServiceSpec| {
-        !spec.runs_once() && spec.mounts.iter().any(|mount| !mount.read_only && may_be_named(mount, spec, name))
+    // Jobs count last, then readers, then services that may be migrations.
+    let rank = |spec: &ServiceSpec| {
+        let writes = spec.mounts.iter().any(|mount| !mount.read_only && may_be_named(mount, spec, name));
+        (spec.job.is_none(), writes, !spec.runs_once())
     };
-    if specs.iter().any(|spec| is_writing_server(spec)) {
-        specs.retain(|spec| is_writing_server(spec));
-    }
+    let best = specs.iter().map(|spec| rank(spec)).max();
+    specs.retain(|spec| Some(rank(spec)) == best);
     let mounts = specs.iter().flat_map(|spec| spec.mounts.iter().filter(|mount| may_be_named(mount, spec, name)));
     let paths: BTreeSet<_> = mounts.map(|mount| (mount.target.clone(), mount.subpath.clone())).collect();
     paths.into_iter().take(MAX_PER_SERVICE).collect()
