@@ -66,13 +66,22 @@ pub(super) fn is_step(state: &State, spec: &ServiceSpec) -> bool {
 
 /// Refuses a load that would succeed in a task with this spec, and leave the volume as it is.
 pub(super) fn check_load(state: &State, row: &Transfer, spec: &ServiceSpec) -> Result<(), String> {
-    let TransferWork::Load { command, .. } = &row.work else { return Ok(()) };
+    let TransferWork::Load { command, backup, .. } = &row.work else { return Ok(()) };
     let name = &row.volumes[0];
     // The command may be the client of a server in another task.
     if !state.tasks_mounting(&row.volumes).filter_map(|task| state.spec_of(task)).any(|it| writes(it, name)) {
         return Err(format!(
             "{} mounts {name} read-only, and no other task writes it, so nothing can be loaded",
             spec.name
+        ));
+    }
+    if let Some(source) =
+        state.backups_of(&backup.volume).filter(|it| it.volume != *name && it.settings.load_command == *command)
+        && mounts_of(spec, &source.volume).any(|mount| !mount.read_only && source.dump_targets.contains(&mount.target))
+    {
+        return Err(format!(
+            "in {}, this command loads into {1}, and not into {name}; pass another one, or use a service that does not write {1}",
+            spec.name, source.volume
         ));
     }
     let Some(known) = state.backups_of(name) else { return Ok(()) };

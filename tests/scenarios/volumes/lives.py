@@ -475,3 +475,12 @@ def test_the_last_part_of_an_archive_is_not_imported(cluster: Cluster, directory
     parts = ["-f", directory / "1.tar", "-f", directory / "2.tar"]
     run("tar", "-C", directory, "--format=posix", "--multi-volume", "--tape-length=150", "-c", *parts, "a", "b")
     expect(cluster.refusal("volume", "import", "data", directory / "2.tar"), "only a part")
+
+
+def test_a_load_into_a_second_volume_does_not_replace_the_first(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--mount", "check:/check")
+    wait_until("db has started", lambda: rows_of(cluster))
+    back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
+    (cluster.files("data") / "db").write_text("later rows")
+    expect(cluster.refusal("volume", "restore", "data", "--as", "check", "--force", "--load", LOAD), "loads into data")
+    assert rows_of(cluster) == "later rows"
