@@ -100,6 +100,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
 fn ways_to_a_task(name: &str, server: &str) -> String {
     format!(
         "if the service was scaled down, scale it up until a task mounts {name}; \
+         if it was removed, apply its stack again; \
          if its health check needs the data, run `goatctl service update {server} --no-health` before the restore, and \
          `goatctl service rollback {server}` after it; \
          if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
