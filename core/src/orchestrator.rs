@@ -308,7 +308,10 @@ impl Planner {
                 self.pending.wait_until(task.not_before_ms, id);
                 continue;
             }
-            if builder.has_new_successor(task) || placed_slots.contains(&(task.service, task.slot)) {
+            if builder.has_new_successor(task)
+                || placed_slots.contains(&(task.service, task.slot))
+                || state.waits_for_returned_surplus(task)
+            {
                 builder.wait(task, None);
                 continue;
             }

@@ -13,7 +13,8 @@
 
 use super::{Service, State, allows_node, volumes_of};
 use crate::model::{
-    Availability, Comparison, Constraint, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceSpec, Task, volume,
+    Availability, Comparison, Constraint, Desired, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceSpec, Task,
+    Version, volume,
 };
 
 /// Managers that keep a quorum when one of them is lost.
@@ -112,6 +113,17 @@ impl State {
         let may_run = |other: &&Task| other.holds_resources() || self.is_awaited(other);
         let most = spec.replicas().saturating_add(self.additional_tasks(service));
         (self.tasks_of_service(service.id).filter(may_run).count() >= most as usize).then_some(awaited)
+    }
+
+    /// Whether a pending task would be one too many, since a task that was scaled away has returned with its node and still stops.
+    pub(crate) fn waits_for_returned_surplus(&self, task: &Task) -> bool {
+        let Some(service) = self.service(task.service) else { return false };
+        if task.handover.is_some() || !promises_one_instance(service) || self.has_free_replicas(service, 0) {
+            return false;
+        }
+        let above = self.slots_in(service.id, service.spec.replicas().saturating_add(1)..).flat_map(|(_, ids)| ids);
+        let is_leaving = |other: &Task| other.holds_resources() && other.desired != Desired::Running;
+        above.filter_map(|id| self.task(*id)).any(|other| other.readopted_version > Version(0) && is_leaving(other))
     }
 
     /// Returns why a pending task gets no node although one may fit, and what an operator can do.

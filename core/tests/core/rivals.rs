@@ -400,3 +400,21 @@ fn a_session_that_outlives_the_down_of_its_node_stops_no_kept_task() {
     let (changed, removed) = sent.changes(&leader.state, [task]);
     assert_eq!((changed.len(), removed.len()), (0, 0));
 }
+
+#[test]
+fn a_replica_waits_until_a_returned_task_that_was_scaled_away_has_ended() {
+    let (mut leader, first) = on_one_node(plain_spec("db", 2));
+    let surplus = leader.newest(DB, 2).id;
+    leader.done(Action::ScaleService { id: DB, replicas: 0 });
+    leader.settle();
+    leader.report(first, TaskState::Stopped);
+    leader.set_state(W1, NodeState::Down);
+    join(&mut leader, W2);
+    leader.done(Action::ScaleService { id: DB, replicas: 1 });
+    assert_waits(&mut leader);
+
+    register(&mut leader, W1, "w1", vec![surplus]);
+    assert_eq!(leader.newest(DB, 1).state, TaskState::Pending);
+    leader.run_workers();
+    assert_eq!(leader.newest(DB, 1).state, TaskState::Running);
+}
