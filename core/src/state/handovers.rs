@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use super::apply::Apply;
 use super::command::NewTask;
 use super::{NodeUse, Service, State};
-use crate::codec::SAFETY_FORMAT;
+use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use crate::model::id::mix;
 use crate::model::{
     Cause, Desired, Handover, Mode, NodeId, NodeState, OnDisconnect, Port, ServiceId, ServiceSpec, Task, TaskId,
@@ -245,6 +245,11 @@ fn follows_at_once(state: &State, ended: &Task, successor: &Task) -> bool {
     let was_stopped = ended.desired != Desired::Running;
     let is_current = state.service(ended.service).is_some_and(|row| row.spec_version == successor.spec_version);
     let is_spec_wanted = has_wanted_spec(state, ended, successor) || (was_stopped && is_current);
+    // After a scale-down, the planner stops no incumbent before the surplus tasks have ended. One may still fail before that.
+    let has_surplus = state.service(ended.service).is_some_and(|row| !state.has_free_replicas(row, 1));
+    if state.format() >= LIVES_FORMAT && successor.is_held() && !was_stopped && has_surplus {
+        return false;
+    }
     match successor.state {
         // Nothing else serves now. If its spec was superseded, the update replaces it like any other task.
         TaskState::Running if !successor.is_held() => true,

@@ -129,3 +129,21 @@ fn no_replica_gets_the_node_of_another_while_that_still_writes_their_path() {
     run_for(&mut leader, 20);
     assert_eq!((serving(&leader).len(), update_state(&leader)), (2, UpdateState::Completed));
 }
+
+#[test]
+fn the_successor_of_a_failed_task_waits_for_the_tasks_that_were_scaled_away() {
+    let mut web = spec("web", 2);
+    web.update.parallelism = 2;
+    let mut leader = Leader::running(1, web);
+    leader.done(Action::ScaleService { id: WEB, replicas: 1 });
+    leader.settle();
+    let kept = leader.state.tasks_of_service(WEB).find(|task| task.is_wanted()).expect("one stays").id;
+    update_image(&mut leader);
+    let next = successor(&leader).id;
+    leader.report(next, TaskState::Starting);
+    leader.report(kept, TaskState::Failed);
+    assert!(leader.task(next).is_held());
+
+    run_for(&mut leader, 20);
+    assert_eq!((serving(&leader).len(), update_state(&leader)), (1, UpdateState::Completed));
+}
