@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::apply::{Apply, ApplyResult};
 use super::{State, nodes, plan_steps};
-use crate::codec::SAFETY_FORMAT;
+use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use crate::model::{
     Cause, Desired, Inventory, Node, NodeId, OnDisconnect, Resources, RestartCondition, Task, TaskId, TaskState,
     Version,
@@ -22,9 +22,13 @@ pub(super) fn register_with_tasks(
     unverified: &[TaskId],
 ) -> ApplyResult {
     let down_since_ms = apply.state.node(node).and_then(Node::lost_since_ms);
+    let is_unknown = apply.state.node(node).is_none();
     let answer = nodes::register_node(apply, node, name, address, labels, inventory)?;
     if let Some(down_since_ms) = down_since_ms {
         readopt_tasks(apply, node, running, unverified, down_since_ms);
+    } else if is_unknown && apply.state.format() >= LIVES_FORMAT {
+        // Without certificates, a removed node can return with its id. Its lost tasks would be awaited again, and for ever.
+        stop_awaited(apply, node);
     }
     Ok(answer)
 }

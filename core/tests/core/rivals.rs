@@ -418,3 +418,14 @@ fn a_replica_waits_until_a_returned_task_that_was_scaled_away_has_ended() {
     leader.run_workers();
     assert_eq!(leader.newest(DB, 1).state, TaskState::Running);
 }
+
+#[test]
+fn a_slot_runs_again_when_its_removed_node_returns_with_the_volume() {
+    let (mut leader, lost) = on_one_node(with_volume());
+    lose_first_node(&mut leader);
+    leader.done(Action::RemoveNode { node: W1 });
+    leader.settle();
+    join(&mut leader, W1);
+    leader.run_workers();
+    assert_eq!((leader.task(lost).state, leader.newest(DB, 1).state), (TaskState::Stopped, TaskState::Running));
+}
