@@ -12,6 +12,7 @@
 //! service or its policy.
 
 use super::{Service, State, allows_node, volumes_of};
+use crate::codec::LIVES_FORMAT;
 use crate::model::{
     Availability, Comparison, Constraint, Desired, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceSpec, Task,
     Version, volume,
@@ -106,13 +107,20 @@ impl State {
         if spec.mode == Mode::Global || spec.job.is_some() || volume::has_slot_volumes(spec) {
             return None;
         }
-        // A task in a slot above the replica count may have stood in for this one.
-        let above = self.slots_in(service.id, spec.replicas().saturating_add(1)..).flat_map(|(_, ids)| ids);
-        let above = above.filter_map(|id| self.task(*id));
-        let awaited = above.filter(|other| other.lease.is_awaited).find(|other| self.is_awaited(other))?;
+        let awaited = self.surplus_next_to(service, task).find(|other| self.is_awaited(other))?;
         let may_run = |other: &&Task| other.holds_resources() || self.is_awaited(other);
         let most = spec.replicas().saturating_add(self.additional_tasks(service));
         (self.tasks_of_service(service.id).filter(may_run).count() >= most as usize).then_some(awaited)
+    }
+
+    /// Returns the tasks above the replica count, which may have stood in for this one. If it stands in itself, also those that
+    /// were scaled away in its place.
+    fn surplus_next_to<'a>(&'a self, service: &Service, task: &Task) -> impl Iterator<Item = &'a Task> + use<'a> {
+        let replicas = service.spec.replicas();
+        let stands_in = task.slot > replicas && self.format() >= LIVES_FORMAT;
+        let first_slot = if stands_in { 1 } else { replicas.saturating_add(1) };
+        let tasks = self.slots_in(service.id, first_slot..).flat_map(|(_, ids)| ids).filter_map(|id| self.task(*id));
+        tasks.filter(move |other| other.slot > replicas || other.desired == Desired::Removed)
     }
 
     /// Whether a pending task would be one too many, since a task that was scaled away has returned with its node and still stops.
@@ -121,9 +129,8 @@ impl State {
         if task.handover.is_some() || !promises_one_instance(service) || self.has_free_replicas(service, 0) {
             return false;
         }
-        let above = self.slots_in(service.id, service.spec.replicas().saturating_add(1)..).flat_map(|(_, ids)| ids);
         let is_leaving = |other: &Task| other.holds_resources() && other.desired != Desired::Running;
-        above.filter_map(|id| self.task(*id)).any(|other| other.readopted_version > Version(0) && is_leaving(other))
+        self.surplus_next_to(service, task).any(|other| other.readopted_version > Version(0) && is_leaving(other))
     }
 
     /// Returns why a pending task gets no node although one may fit, and what an operator can do.
