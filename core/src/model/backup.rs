@@ -82,9 +82,6 @@ pub struct VolumeBackups {
     /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<LifeId>,
-    /// The targets of `dump_mounts`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub dump_targets: Vec<String>,
     /// The target and the subpath of each mount through which the last regular dump may have read the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dump_mounts: Vec<(String, String)>,
@@ -190,6 +187,15 @@ impl BackupSettings {
 }
 
 impl VolumeBackups {
+    /// Returns the paths at which the last regular dump may have read the volume.
+    pub fn dump_targets(&self) -> impl Iterator<Item = &String> {
+        self.dump_mounts.iter().map(|(target, _)| target)
+    }
+
+    pub fn was_dumped_at(&self, target: &str) -> bool {
+        self.dump_targets().any(|dumped| dumped == target)
+    }
+
     /// Returns the life that the backups continue; `None` if none is known to be in the store.
     pub fn saved_life(&self) -> Option<LifeId> {
         self.life.or(self.last.as_ref().map(|_| LifeId::ADOPTED))

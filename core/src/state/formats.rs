@@ -80,7 +80,6 @@ impl Versioned for VolumeBackups {
         let has_results =
             |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty() || last.has_other_command;
         if self.life.is_some()
-            || !self.dump_targets.is_empty()
             || !self.dump_mounts.is_empty()
             || self.given_up_at_ms > 0
             || !self.incomplete.is_empty()

@@ -26,7 +26,7 @@ pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'
     prefer(&mut services, |it| it.spec.job.is_none() && !is_step(state, &it.spec));
     // The service that has made the dump stays the choice while it has no replicas.
     if let Some(known) = state.backups_of(name) {
-        let has_path = |it: &Service| mounts_of(&it.spec, name).any(|mount| known.dump_targets.contains(&mount.target));
+        let has_path = |it: &Service| mounts_of(&it.spec, name).any(|mount| known.was_dumped_at(&mount.target));
         // A writer that has taken its place can dump. A reader with another path would dump something else.
         prefer(&mut services, |it| has_path(it) || (!is_load && is_writer(it)));
     }
@@ -77,7 +77,7 @@ pub(super) fn check_load(state: &State, row: &Transfer, spec: &ServiceSpec) -> R
     }
     if let Some(source) =
         state.backups_of(&backup.volume).filter(|it| it.volume != *name && it.settings.load_command == *command)
-        && mounts_of(spec, &source.volume).any(|mount| !mount.read_only && source.dump_targets.contains(&mount.target))
+        && mounts_of(spec, &source.volume).any(|mount| !mount.read_only && source.was_dumped_at(&mount.target))
     {
         return Err(format!(
             "in {}, this command loads into {1}, and not into {name}; pass another one, or use a service that does not write {1}",
@@ -87,7 +87,7 @@ pub(super) fn check_load(state: &State, row: &Transfer, spec: &ServiceSpec) -> R
     let Some(known) = state.backups_of(name) else { return Ok(()) };
     let words: Vec<&str> = command.iter().flat_map(|word| word.split([' ', '<', '>', '=', ';', '"', '\''])).collect();
     let is_mounted = |word: &&str| spec.mounts.iter().any(|mount| Path::new(word).starts_with(&mount.target));
-    let former = words.iter().find(|word| known.dump_targets.iter().any(|target| Path::new(word).starts_with(target)));
+    let former = words.iter().find(|word| known.dump_targets().any(|target| Path::new(word).starts_with(target)));
     match former {
         Some(path) if !words.iter().any(is_mounted) => Err(format!(
             "the command names {path:?}, where {} no longer mounts {name}; pass one with the present path to --load",

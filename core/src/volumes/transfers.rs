@@ -520,7 +520,7 @@ fn check_dump_target(state: &State, row: &Transfer, task: &Task) -> Result<(), S
     check_subpaths(state, row, spec)?;
     let Some(known) = state.backups_of(name) else { return Ok(()) };
     let at_targets =
-        || spec.mounts.iter().filter(|mount| known.dump_targets.iter().any(|earlier| overlaps(&mount.target, earlier)));
+        || spec.mounts.iter().filter(|mount| known.dump_targets().any(|earlier| overlaps(&mount.target, earlier)));
     if row.is_confirmed || at_targets().any(|mount| may_be_named(mount, spec, name)) {
         return Ok(());
     }

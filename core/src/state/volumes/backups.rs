@@ -123,7 +123,6 @@ pub(in crate::state) fn set_backups(
         last: None,
         failure: None,
         life: None,
-        dump_targets: before.map(|before| before.dump_targets.clone()).unwrap_or_default(),
         dump_mounts: before.map(|before| before.dump_mounts.clone()).unwrap_or_default(),
         given_up_at_ms: before.map_or(0, |before| before.given_up_at_ms),
         incomplete: before.map(|before| before.incomplete.clone()).unwrap_or_default(),
@@ -203,8 +202,6 @@ pub(super) fn record_success(
         // Next to a schedule of files, the dumps by hand are the only ones.
         if !is_other || !matches!(before.settings.method, BackupMethod::Dump { .. }) {
             row.dump_mounts = mounts_of(apply.state, volume, service);
-            row.dump_targets = row.dump_mounts.iter().map(|(target, _)| target.clone()).collect();
-            row.dump_targets.dedup();
         }
     }
     if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
