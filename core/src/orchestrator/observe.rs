@@ -2,7 +2,7 @@
 
 use super::Planner;
 use super::drain::is_misplaced;
-use crate::model::{Availability, Mode, ServiceId, TaskState};
+use crate::model::{Availability, Desired, Mode, ServiceId, TaskState};
 use crate::state::change::{ChangeSet, NodeChange, TaskChange};
 use crate::state::{Service, State};
 
@@ -59,13 +59,17 @@ impl Planner {
             }
             _ => self.pending.remove(change.service, change.task),
         }
-        // A slot above the replica count may have stood in for another one.
-        let is_above = |service: &Service| match service.spec.mode {
-            Mode::Replicated { replicas } => !service.removed && change.slot > replicas,
+        // A slot above the replica count may have stood in for another one. Replicas may wait for a task of either.
+        let is_displaced = |replicas: u32| {
+            change.desired == Desired::Removed
+                && state.slots_in(change.service, replicas.saturating_add(1)..).next().is_some()
+        };
+        let is_surplus = |service: &Service| match service.spec.mode {
+            Mode::Replicated { replicas } => !service.removed && (change.slot > replicas || is_displaced(replicas)),
             Mode::Global => false,
         };
         let service = state.service(change.service);
-        if service.is_some_and(is_above) {
+        if service.is_some_and(is_surplus) {
             self.enqueue_service(change.service);
         } else {
             self.enqueue_slot(state, change.service, change.slot);

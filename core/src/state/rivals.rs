@@ -107,18 +107,18 @@ impl State {
         if spec.mode == Mode::Global || spec.job.is_some() || volume::has_slot_volumes(spec) {
             return None;
         }
-        let awaited = self.surplus_next_to(service, task).find(|other| self.is_awaited(other))?;
+        let awaited = self.surplus_tasks(service).find(|other| self.is_awaited(other))?;
         let may_run = |other: &&Task| other.holds_resources() || self.is_awaited(other);
         let most = spec.replicas().saturating_add(self.additional_tasks(service));
         (self.tasks_of_service(service.id).filter(may_run).count() >= most as usize).then_some(awaited)
     }
 
-    /// Returns the tasks above the replica count, which may have stood in for this one. If it stands in itself, also those that
-    /// were scaled away in its place.
-    fn surplus_next_to<'a>(&'a self, service: &Service, task: &Task) -> impl Iterator<Item = &'a Task> + use<'a> {
+    /// Returns the tasks above the replica count, which may stand in for others, and those that were scaled away in their place.
+    fn surplus_tasks<'a>(&'a self, service: &Service) -> impl Iterator<Item = &'a Task> + use<'a> {
         let replicas = service.spec.replicas();
-        let stands_in = task.slot > replicas && self.format() >= LIVES_FORMAT;
-        let first_slot = if stands_in { 1 } else { replicas.saturating_add(1) };
+        let above = replicas.saturating_add(1);
+        let has_stand_in = self.format() >= LIVES_FORMAT && self.slots_in(service.id, above..).next().is_some();
+        let first_slot = if has_stand_in { 1 } else { above };
         let tasks = self.slots_in(service.id, first_slot..).flat_map(|(_, ids)| ids).filter_map(|id| self.task(*id));
         tasks.filter(move |other| other.slot > replicas || other.desired == Desired::Removed)
     }
@@ -130,7 +130,7 @@ impl State {
             return false;
         }
         let is_leaving = |other: &Task| other.holds_resources() && other.desired != Desired::Running;
-        self.surplus_next_to(service, task).any(|other| other.readopted_version > Version(0) && is_leaving(other))
+        self.surplus_tasks(service).any(|other| other.readopted_version > Version(0) && is_leaving(other))
     }
 
     /// Returns why a pending task gets no node although one may fit, and what an operator can do.

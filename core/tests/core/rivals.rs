@@ -429,3 +429,32 @@ fn a_slot_runs_again_when_its_removed_node_returns_with_the_volume() {
     leader.run_workers();
     assert_eq!((leader.task(lost).state, leader.newest(DB, 1).state), (TaskState::Stopped, TaskState::Running));
 }
+
+#[test]
+fn no_replica_restarts_next_to_a_lost_lower_slot_that_was_scaled_away() {
+    // The third slot stands in for the first, which had not begun to run.
+    for failing in [2, 3] {
+        let mut leader = Leader::new();
+        join(&mut leader, W1);
+        leader.service(1, ServiceSpec { on_disconnect: Some(StopIfIsolated), ..single() });
+        leader.settle();
+        join(&mut leader, W2);
+        join(&mut leader, W3);
+        leader.done(Action::ScaleService { id: DB, replicas: 3 });
+        leader.settle();
+        for slot in [2, 3] {
+            leader.report(leader.newest(DB, slot).id, TaskState::Running);
+        }
+        leader.done(Action::ScaleService { id: DB, replicas: 2 });
+        leader.settle();
+        assert_eq!(leader.newest(DB, 1).desired, Desired::Removed);
+        lose_first_node(&mut leader);
+
+        leader.end_newest(DB, failing, TaskState::Failed);
+        leader.run_workers_after(60_000);
+        assert_eq!(leader.nodes_of(DB).len(), 1, "{:?}", leader.picture(DB));
+        register(&mut leader, W1, "w1", Vec::new());
+        leader.run_workers_after(60_000);
+        assert_eq!(leader.nodes_of(DB).len(), 2, "{:?}", leader.picture(DB));
+    }
+}
