@@ -20,6 +20,7 @@ mod import;
 mod inner_mounts;
 mod job;
 mod load;
+mod mapped_files;
 mod omissions;
 mod output;
 mod pauses;
@@ -139,7 +140,7 @@ impl Transfers {
     pub async fn export_volume(&self, name: &str) -> Result<LogStream, String> {
         validate_volume_name(name).map_err(|invalid| invalid.problem)?;
         let (_, dir) = self.machine()?.volume(name).await.map_err(|error| error.text)?;
-        tar::pack(&dir).map_err(|error| error.text)
+        Ok(tar::pack(dir))
     }
 
     /// Passes a client's archive to its import, and waits until that has unpacked it.

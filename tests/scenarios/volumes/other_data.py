@@ -2,6 +2,7 @@
 
 import io
 import json
+import mmap
 import os
 import subprocess
 import tarfile
@@ -240,3 +241,22 @@ def test_an_export_arrives_whole_at_a_reader_that_pauses(cluster: Cluster) -> No
         assert file is not None
         is_whole = file.read() == rows
     assert is_whole
+
+
+@pytest.mark.parametrize(("written", "code"), [(b"old", 0), (b"new", 1)])
+def test_an_export_fails_if_a_mapped_file_changes(cluster: Cluster, written: bytes, code: int) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    path = cluster.files("data") / "rows"
+    # More than all buffers on the way take.
+    path.write_bytes(bytes(60_000_000))
+    command = cluster.command("volume", "export", "data", "-")
+    environment = environment_with(cluster.environment)
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as pages:
+        pages[:3] = pages[-3:] = b"old"
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=environment) as export:
+            assert export.stdout is not None
+            export.stdout.read(100_000)
+            if written != pages[:3]:
+                pages[:3] = pages[-3:] = written
+            _, errors = export.communicate(timeout=60)
+    assert (export.returncode, b"rows" in errors) == (code, code != 0), errors

@@ -2,11 +2,12 @@
 
 use std::fs::DirEntry;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
@@ -15,6 +16,7 @@ use tokio_util::io::ReaderStream;
 use super::error::Error;
 use super::file_search;
 use super::job::blocking;
+use super::mapped_files::MappedFiles;
 use super::output::ErrorOutput;
 use crate::runtime::{self, LogChunk, LogStream};
 
@@ -41,19 +43,31 @@ pub(super) fn unpack(dir: &Path) -> Result<Child, Error> {
 }
 
 /// Returns an archive of a directory. It ends with an error if a file has changed while it was read, or was moved meanwhile.
-pub(super) fn pack(dir: &Path) -> Result<LogStream, Error> {
+pub(super) fn pack(dir: PathBuf) -> LogStream {
+    let parts = stream::once(checked_parts(dir)).try_flatten().boxed();
+    let chunks = with_held_end(parts).map_ok(|data| LogChunk { is_stderr: false, data });
+    chunks.map_err(|error| runtime::Error::agent(error.text)).boxed()
+}
+
+async fn checked_parts(dir: PathBuf) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+    let root = dir.clone();
+    let mapped = blocking(move || Ok(MappedFiles::read(root)?)).await?;
     let began = SystemTime::now();
-    let mut child = start(&["--create", "--format=posix", "."], dir, Stdio::null(), Stdio::piped())?;
+    let mut child = start(&["--create", "--format=posix", "."], &dir, Stdio::null(), Stdio::piped())?;
     let parts = ReaderStream::with_capacity(child.stdout.take().expect("it is piped"), PART_BYTES).map_err(Error::from);
-    let dir = dir.to_owned();
     let checked = async move {
         wait(child).await?;
-        blocking(move || check_nothing_has_moved(&dir, began)).await
+        blocking(move || check_nothing_has_moved(&dir, began)).await?;
+        match blocking(move || Ok(mapped.find_changed()?)).await? {
+            Some(path) => {
+                Err(Error::permanent(format!("{path:?} was changed during the export, through a memory map")))
+            }
+            None => Ok(()),
+        }
     };
     // Its errors are read meanwhile, so that it cannot block on them.
     let end = stream::once(checked).filter_map(|ended| std::future::ready(ended.err().map(Err)));
-    let chunks = with_held_end(stream::select(parts, end).boxed()).map_ok(|data| LogChunk { is_stderr: false, data });
-    Ok(chunks.map_err(|error| runtime::Error::agent(error.text)).boxed())
+    Ok(stream::select(parts, end).boxed())
 }
 
 /// tar does not notice a file that moves into a directory which it has read. A move changes only the time of the file's status.
