@@ -2,8 +2,9 @@
 
 use goat_proto::v1::{FindVolumesRequest, GetNodeRequest, Volume};
 
+use super::set_aside::confirm_loss_of;
 use crate::client::{Control, NodeOperationsClient};
-use crate::cmd::{confirmation, volume_sizes};
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 
@@ -52,10 +53,7 @@ pub(super) async fn confirm_move(
         let Some(home) = copies().find(|copy| copy.name == *name && !copy.is_spare) else { continue };
         let Err(doubt) = check_is_not_last(context, spare, home).await else { continue };
         print_stderr(&format!("warning: {}; a move to {node} replaces it", doubt.message));
-        if confirmation::declines("Move the volume anyway?")? {
-            return Err(Failure::failed("nothing was changed: not confirmed")
-                .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
-        }
+        confirm_loss_of(spare, "Move the volume anyway?")?;
     }
     Ok(())
 }

@@ -13,14 +13,20 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
     if to.is_empty() {
         return Ok(());
     }
-    for Volume { name, node, .. } in volumes.iter().filter(|copy| is_replaced(copy, names, to)) {
+    for copy @ Volume { name, node, .. } in volumes.iter().filter(|copy| is_replaced(copy, names, to)) {
         print_stderr(&format!(
             "warning: this replaces the copy on {node}, which was set aside and may have data that no other copy of {name} has"
         ));
-        if confirmation::declines("Replace it?")? {
-            return Err(Failure::failed("nothing was changed: not confirmed")
-                .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
-        }
+        confirm_loss_of(copy, "Replace it?")?;
+    }
+    Ok(())
+}
+
+/// Asks on a terminal before a copy is replaced. The refusal says how to save it.
+pub(super) fn confirm_loss_of(Volume { name, node, .. }: &Volume, question: &str) -> Result<(), Failure> {
+    if confirmation::declines(question)? {
+        return Err(Failure::failed("nothing was changed: not confirmed")
+            .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
     }
     Ok(())
 }
