@@ -82,7 +82,10 @@ pub(super) fn check_process_count(world: &World, service: ServiceId, task: TaskI
     // A lost replica that was scaled away is no rival of one with other volumes. `check_start` counts those of one slot.
     let state = world.committed_state();
     let has_slot_volumes = state.service(service).is_some_and(|it| volume::has_slot_volumes(&it.spec));
-    let is_surplus = |it: &Task| has_slot_volumes && it.state == TaskState::Lost && it.desired == Desired::Removed;
+    // A task that was lost before the scale-down keeps its desired state.
+    let replicas = state.service(service).map_or(0, |it| it.spec.replicas());
+    let is_scaled_away = |it: &Task| it.desired == Desired::Removed || it.slot > replicas;
+    let is_surplus = |it: &Task| has_slot_volumes && it.state == TaskState::Lost && is_scaled_away(it);
     let processes: Vec<TaskId> = processes.filter(|id| !state.task(*id).is_some_and(is_surplus)).collect();
     (processes.len() > allowed as usize)
         .then(|| format!("service {service} may have {allowed} processes, and {task} starts: {processes:?}"))
