@@ -133,6 +133,21 @@ def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: S
     site.query("DROP TABLE fragile")
 
 
+def test_a_dump_that_waits_for_a_migration_has_the_rows_of_its_table(site: Site, cluster: Cluster, directory: Path) -> None:
+    site.query("CREATE TABLE orders AS SELECT generate_series(1, 5000) AS cents")
+    cluster.goatctl("secret", "create", "migration-password", "-", stdin=PASSWORD)
+    store = ["--store", directory / "store", "--password-secret", "migration-password"]
+    until_dump_waits = "LOOP EXIT WHEN EXISTS (SELECT FROM pg_locks WHERE NOT granted); PERFORM pg_sleep(0.1); END LOOP"
+    migration = f"ALTER TABLE orders ALTER cents TYPE bigint; DO 'BEGIN {until_dump_waits}; END'"
+    with cluster.in_background("exec", "site-db", "psql", "-U", "postgres", "-c", migration, "app", log=directory / "log"):
+        wait_until("the migration runs", lambda: site.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+        cluster.goatctl("volume", "backup", "site_pgdata", "--dump", DUMP, "--load", LOAD, "--confirm", *store)
+
+    cluster.goatctl("volume", "restore", "site_pgdata", "--force", "--monitor", "0")
+    assert site.query("SELECT count(*) FROM orders") == ["5000"]
+    site.query("DROP TABLE orders")
+
+
 def test_the_site_answers_while_the_leader_is_killed(site: Site, cluster: Cluster) -> None:
     started_at = site.query("SELECT pg_postmaster_start_time()")
     cluster.kill_leader()

@@ -4,6 +4,7 @@
 //! that prints a mark after the dump, which shows that nothing is missing.
 
 mod gzip;
+mod rewrites;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -34,6 +35,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     if has_mark {
         argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));
     }
+    let mut tables = rewrites::TableFiles::find(job, &order.command, name).await;
     let mut command = job.machine.start_command(&task, argv).await?;
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
@@ -46,6 +48,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
         if chunk.is_stderr {
             errors.add(&chunk.data);
         } else {
+            tables.observe_output(job).await?;
             first.extend(chunk.data.iter().take(FIRST_BYTES - first.len()));
             held.extend_from_slice(&chunk.data);
             let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
@@ -57,6 +60,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     }
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check("dump", command.exit_code().await?)?;
+    tables.check(job).await?;
     check_beginning(&first)?;
     let end = Bytes::copy_from_slice(checked_end(&held, has_mark)?);
     decoder.add(end.clone()).await?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use goat_core::model::text::truncated;
@@ -228,11 +229,17 @@ pub(super) struct Job<'a> {
     pub id: TransferId,
     pub machine: &'a Machine,
     reports: watch::Sender<Reports>,
+    doubtful_dumps: AtomicU32,
 }
 
 impl<'a> Job<'a> {
     pub const fn new(id: TransferId, machine: &'a Machine, reports: watch::Sender<Reports>) -> Self {
-        Self { id, machine, reports }
+        Self { id, machine, reports, doubtful_dumps: AtomicU32::new(0) }
+    }
+
+    /// Counts an attempt whose dump may lack rows, and returns the number of those.
+    pub fn count_doubtful_dump(&self) -> u32 {
+        self.doubtful_dumps.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     fn change(&self, change: impl FnOnce(&mut TransferReport)) {
