@@ -87,6 +87,19 @@ def test_a_write_to_a_mapped_page_is_in_the_backup_after_a_pause(cluster: Cluste
     assert restored(cluster) == "new"
 
 
+def test_a_command_next_to_postgresql_is_not_killed_during_a_pause(cluster: Cluster, directory: Path, hook: Path) -> None:
+    files = cluster.files("data")
+    # The agent knows that server by the name of a process.
+    (files / "postgres").write_text("#!/bin/sh\ntrap 'echo >/data/interrupted' INT; echo >/data/began; sleep 600\n")
+    (files / "postgres").chmod(0o755)
+    with cluster.in_background("exec", "db.1", "/data/postgres", log=directory / "log") as client:
+        wait_until("the command runs", (files / "began").exists)
+        # The pause outlasts the 3 s that an interrupted command gets.
+        hook.write_text(f'if [ "$1" = backup ]; then kill {client.pid}; sleep 5; fi')
+        back_up(cluster, directory, "--pause")
+    wait_until("the command has ended by itself", (files / "interrupted").exists)
+
+
 def test_a_paused_backup_is_repeated_if_its_task_ends_meanwhile(cluster: Cluster, directory: Path, hook: Path) -> None:
     files = cluster.files("data")
     (files / "db").write_text("torn")

@@ -86,7 +86,7 @@ pub struct DockerRuntime {
     /// Containers that were sent their stop signal. It is sent only once, however often a stop is repeated.
     stop_signalled: Mutex<BTreeSet<String>>,
     /// The tasks that a backup has paused.
-    pauses: Mutex<pauses::Pauses>,
+    pauses: Arc<Mutex<pauses::Pauses>>,
     /// The tasks that are loading a dump.
     loading: Mutex<Vec<std::sync::Weak<TaskId>>>,
     /// Whether the daemon's release can deadlock, as of the last ping.
@@ -122,7 +122,7 @@ impl DockerRuntime {
             oom_kills: oom_kills::OomKills::open(),
             unseen_restart: unseen_restart::UnseenRestart::open(root.join("docker-daemon.json")),
             stop_signalled: Mutex::default(),
-            pauses: Mutex::default(),
+            pauses: Arc::default(),
             loading: Mutex::default(),
             can_deadlock: AtomicBool::new(false),
             container_ids: Mutex::default(),

@@ -15,8 +15,9 @@ use bollard::Docker;
 use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::{ContainerInspectResponse, ExecConfig, ExecInspectResponse};
 use futures::StreamExt;
-use goat_core::model::FailureReason;
+use goat_core::model::{FailureReason, TaskId};
 use goat_proto::v1::TaskUsage;
+use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tracing::warn;
 
@@ -25,6 +26,7 @@ use super::container::inspect;
 use super::daemon::daemon_info;
 use super::daemon::error::{DockerError, into_exec_error};
 use super::daemon::timeouts::{self, call_daemon, with_timeout};
+use super::pauses::Pauses;
 use crate::runtime::host::Host;
 use crate::runtime::relay::{Relay, TaskAddress};
 use crate::runtime::{Access, AttachedCommand, Error, ExecOutput, LogStream, UserCommand, VolumeData, mount_points};
@@ -36,6 +38,7 @@ use kill::kill_in_container;
 const MAX_OUTPUT_BYTES: usize = 4 << 10;
 /// The daemon reports the end of a command shortly after the end of its output.
 pub(super) const END_POLL: Duration = Duration::from_millis(20);
+const PAUSE_POLL: Duration = Duration::from_millis(500);
 pub(super) const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[async_trait::async_trait]
@@ -72,6 +75,12 @@ impl Access for DockerRuntime {
         match tokio::time::timeout(limit, run_attached(&client, &id, &mut output)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(into_exec_error(error)),
+            Err(_) if self.has_paused(meta.task) => {
+                wait_while_paused(&self.pauses, meta.task).await;
+                kill_command(&client, &id).await?;
+                // The task is not at fault.
+                return Err(Error::Unreachable { problem: "a backup has paused the task".into() });
+            }
             // The command may have ended but left a process that keeps its output open.
             Err(_) => return kill_timed_out(&client, &id, output).await,
         }
@@ -203,6 +212,13 @@ pub(super) async fn wait_for_exit_code(client: &Docker, id: &str) -> Result<i32,
 async fn kill_timed_out(client: &Docker, id: &str, output: Vec<u8>) -> Result<ExecOutput, Error> {
     let code = kill_command(client, id).await?;
     Ok(ExecOutput { code, output: text(&output) })
+}
+
+/// Must precede the end of a command. Frozen processes cannot [unwind](kill), so they would all be killed at once.
+async fn wait_while_paused(pauses: &Mutex<Pauses>, task: TaskId) {
+    while pauses.lock().contains(task) {
+        tokio::time::sleep(PAUSE_POLL).await;
+    }
 }
 
 /// Kills a command, unless it has ended: then returns its exit code.

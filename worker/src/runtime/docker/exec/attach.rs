@@ -7,12 +7,15 @@ use bollard::Docker;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ExecConfig;
 use futures::{StreamExt, TryStreamExt};
+use goat_core::model::TaskId;
+use parking_lot::Mutex;
 use tracing::debug;
 
-use super::{END_POLL, END_TIMEOUT, create_command, kill_command, wait_for_exit_code};
+use super::{END_POLL, END_TIMEOUT, create_command, kill_command, wait_for_exit_code, wait_while_paused};
 use crate::runtime::docker::daemon::error::{DockerError, into_exec_error};
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
 use crate::runtime::docker::options::non_empty;
+use crate::runtime::docker::pauses::Pauses;
 use crate::runtime::docker::{DockerRuntime, log_chunk};
 use crate::runtime::{AttachedCommand, CommandControl, Error, TerminalSize, UserCommand};
 use crate::task::TaskMeta;
@@ -42,12 +45,15 @@ pub(super) async fn attach(
         return Err(Error::agent("the daemon did not attach the command"));
     };
     let output = output.map_ok(log_chunk).map_err(|error| DockerError::from(error).into_unreachable()).boxed();
-    Ok(AttachedCommand { input, output, control: Box::new(Command { client, id }) })
+    let control = Box::new(Command { client, id, task: meta.task, pauses: runtime.pauses.clone() });
+    Ok(AttachedCommand { input, output, control })
 }
 
 struct Command {
     client: Docker,
     id: Arc<str>,
+    task: TaskId,
+    pauses: Arc<Mutex<Pauses>>,
 }
 
 /// Repeats a request for a command that may not have started yet.
@@ -84,6 +90,7 @@ impl CommandControl for Command {
     }
 
     async fn kill(&mut self) {
+        wait_while_paused(&self.pauses, self.task).await;
         // The daemon does not know the process before the command has started.
         repeated("kill", || kill_command(&self.client, &self.id)).await;
     }
