@@ -217,6 +217,9 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     let mut read: Vec<_> = drafts.into_iter().chain(hooks).filter_map(service::finish).collect();
     read.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
     dependencies::check(&services, &read);
+    if context.follows_compose() {
+        dependencies::mark_awaited(&mut read);
+    }
     relations::check_routes(&services, &read);
     backups::warn_about_unread(root, &context.volumes.backups.borrow());
     relations::place_together(&mut read, &context);

@@ -11,6 +11,8 @@ pub const NAME_ANNOTATION: &str = "docker.name";
 pub const NAME_LABEL: &str = "io.goat.docker-name";
 /// The label with the stack of a service or network.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// Marks a service whose completion another one of its stack awaits, if the rest of its spec looks like that of a server.
+pub const AWAITED_LABEL: &str = "goat.awaited";
 
 /// Returns GOAT's name of a service or network. As in `goatctl apply`, `shop_web` becomes `shop-web`.
 pub fn own_name(name: &str) -> String {

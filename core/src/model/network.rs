@@ -242,7 +242,13 @@ impl ServiceSpec {
 
     /// Whether its tasks are meant to end, as those of a job, a step or a migration.
     pub fn runs_once(&self) -> bool {
-        self.job.is_some() || (self.restart.condition == super::RestartCondition::No && !self.is_evidently_server())
+        self.job.is_some()
+            || self.is_marked_as_awaited()
+            || (self.restart.condition == super::RestartCondition::No && !self.is_evidently_server())
+    }
+
+    pub fn is_marked_as_awaited(&self) -> bool {
+        self.labels.contains_key(super::docker_names::AWAITED_LABEL)
     }
 
     pub fn uses_cluster_networks(&self) -> bool {

@@ -33,7 +33,7 @@ pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'
     prefer(&mut services, |it| !is_idle(state, it));
     prefer(&mut services, is_writer);
     // A migration may have no service that comes after it.
-    prefer(&mut services, |it| it.spec.restart.condition != RestartCondition::No || it.spec.is_evidently_server());
+    prefer(&mut services, |it| !it.spec.runs_once());
     services.into_iter().map(|it| it.spec.name.as_str()).collect()
 }
 

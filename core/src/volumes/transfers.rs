@@ -272,9 +272,9 @@ fn unfinished_work(state: &State, row: &Transfer) -> Option<String> {
     if let Some((_, job)) = disturbed_specs(state, row).find(|(_, spec)| spec.job.is_some()) {
         return Some(format!("the job {}, which must not be interrupted", job.name));
     }
-    one_off_service(state, row)
-        .map(|spec| format!("{} to complete, since its restart policy is `no`", spec.name))
-        .or_else(|| turns::monitored_change(state, row))
+    let Some(spec) = one_off_service(state, row) else { return turns::monitored_change(state, row) };
+    let reason = if spec.is_marked_as_awaited() { "another service awaits that" } else { "its restart policy is `no`" };
+    Some(format!("{} to complete, since {reason}", spec.name))
 }
 
 /// Like [`blocker`], but also names the task that is being started, prepared or stopped.
@@ -312,14 +312,15 @@ fn disturbed_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Ite
 /// Returns a service that runs once and has not completed, such as a migration. A stop would repeat it from its beginning.
 fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a ServiceSpec> {
     let is_one_off = |(task, spec): &(&Task, &ServiceSpec)| {
-        if spec.restart.condition != RestartCondition::No || spec.job.is_some() || !task.is_wanted() {
+        let is_awaited = spec.is_marked_as_awaited();
+        if (spec.restart.condition != RestartCondition::No && !is_awaited) || spec.job.is_some() || !task.is_wanted() {
             return false;
         }
         // A server may have this policy, too. It is checked, has a port, or has run for long.
         let is_young = task.created_at_ms.saturating_add(ONE_OFF_WAIT_MS) > row.started_at_ms;
         // A load stops no task, so only a writer is in its way.
         let is_affected = row.work.kind() != TransferKind::Load || writes(spec, &row.volumes[0]);
-        is_step(state, spec) || (spec.stack().is_some() && !spec.is_evidently_server() && is_young && is_affected)
+        is_step(state, spec) || (spec.stack().is_some() && spec.runs_once() && (is_young || is_awaited) && is_affected)
     };
     disturbed_specs(state, row).find(is_one_off).map(|(_, spec)| spec)
 }

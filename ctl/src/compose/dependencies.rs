@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_core::model::RestartCondition;
+use goat_core::model::docker_names::AWAITED_LABEL;
 
 use super::field::Field;
 use super::{DependencyCondition, StackService};
@@ -61,6 +62,15 @@ pub fn check(services: &Field<'_>, read: &[StackService]) {
     }
     if let Some(cycle) = find_cycle(read) {
         services.error(format!("depends_on is circular: {}", cycle.join(" -> ")));
+    }
+}
+
+/// Tells the managers which services are migrations, where their specs do not. A label replaces no task.
+pub fn mark_awaited(read: &mut [StackService]) {
+    let awaited = read.iter().flat_map(|it| &it.dependencies).filter(|(_, on)| **on == DependencyCondition::Completed);
+    let names: Vec<String> = awaited.map(|(name, _)| name.clone()).collect();
+    for service in read.iter_mut().filter(|it| names.contains(&it.spec.name) && !it.spec.runs_once()) {
+        service.spec.labels.insert(AWAITED_LABEL.into(), "true".into());
     }
 }
 

@@ -260,3 +260,17 @@ def test_an_export_fails_if_a_mapped_file_changes(cluster: Cluster, written: byt
                 pages[:3] = pages[-3:] = written
             _, errors = export.communicate(timeout=60)
     assert (export.returncode, b"rows" in errors) == (code, code != 0), errors
+
+
+def test_a_backup_waits_for_an_awaited_migration_that_may_restart(cluster: Cluster, project: Project, directory: Path) -> None:
+    script = "trap 'exit 1' TERM; echo run >>/data/runs; until [ -e /data/go ]; do sleep 0.1; done"
+    web = service("data:/data", depends_on={"migrate": {"condition": "service_completed_successfully"}})
+    project.write({"migrate": service("data:/data", script=script, restart="on-failure"), "web": web}, volumes=VOLUMES)
+    with cluster.in_background(*project.words(), log=directory / "log") as applying:
+        wait_until("the migration runs", lambda: project.inside("migrate", "cat /data/runs"))
+        cluster.goatctl("volume", "backup", "data", "--stop", "--store", directory / "store", "--password-secret", "password", "--detach")
+        wait_until("the backup waits", lambda: "shop-migrate to complete" in str(cluster.active_transfers()))
+        (cluster.files("data") / "go").touch()
+        assert applying.wait(timeout=120) == 0
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert (cluster.files("data") / "runs").read_text() == "run\n"

@@ -74,9 +74,7 @@ impl State {
     fn waits_for_load(&self, task: &Task, row: &Transfer) -> bool {
         row.is_loading()
             && self.format() >= LIVES_FORMAT
-            && self
-                .spec_of(task)
-                .is_some_and(|spec| spec.job.is_some() || spec.restart.condition == RestartCondition::No)
+            && self.spec_of(task).is_some_and(|spec| spec.runs_once() || spec.restart.condition == RestartCondition::No)
             && self.tasks_loading(row).any(|other| other.service != task.service)
     }
 

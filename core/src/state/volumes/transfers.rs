@@ -218,7 +218,7 @@ fn restart_failed_servers(apply: &mut Apply<'_>, row: &Transfer) {
             || (task.node == Some(row.node) && volumes::volumes_of(state, task).contains(name))
     };
     let services = state.services_mounting(name).chain(followers.iter().filter_map(|id| state.service(*id)));
-    let servers = services.filter(|it| it.spec.job.is_none() && it.spec.is_evidently_server());
+    let servers = services.filter(|it| !it.spec.runs_once() && it.spec.is_evidently_server());
     let tasks = servers.flat_map(|it| state.slots(it.id).filter_map(move |(slot, _)| state.incumbent(it.id, slot)));
     let failed =
         tasks.filter(|task| task.state == TaskState::Failed && task.desired == Desired::Running && gets_files(task));

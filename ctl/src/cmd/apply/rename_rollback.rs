@@ -89,7 +89,7 @@ fn prepares(service: &PlannedService, owner: &PlannedService) -> bool {
 /// Returns the signs that a service is the new name of `old`, the strongest first.
 fn likeness(new: &PlannedService, old: &CurrentService, removed: &[&CurrentService]) -> [bool; 5] {
     let Some(spec) = new.new_spec() else { return [false; 5] };
-    let ends = |spec: &ServiceSpec| spec.job.is_some() || spec.restart.condition == RestartCondition::No;
+    let ends = |spec: &ServiceSpec| spec.runs_once() || spec.restart.condition == RestartCondition::No;
     let is_like_another = removed
         .iter()
         .any(|other| other.id != old.id && (runs_the_same(new, other) || shares_address(spec, &other.spec)));

@@ -105,7 +105,9 @@ pub(super) async fn follow(
 /// it may be the migration that has damaged them.
 async fn restart_given_up(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
     let mut services = current_services(context).await?;
-    services.retain(|it| !it.removed && names.contains(&it.spec.name) && it.spec.is_evidently_server());
+    services.retain(|it| {
+        !it.removed && names.contains(&it.spec.name) && it.spec.is_evidently_server() && !it.spec.runs_once()
+    });
     for service in services {
         let request = GetServiceStatusRequest { reference: service.id.to_string(), since_index: 0 };
         let slots = context.client.unary(request, Control::get_service_status).await?.slots;
