@@ -254,7 +254,9 @@ impl<'a> Scheduler<'a> {
             homes: &homes,
             state: self.state,
             addresses: &self.addresses,
-            awaited: companions::awaited(self.state, task, spec),
+            // A task that waits for its step loses nothing by a transfer, and the step may need those volumes first.
+            awaited: companions::awaited(self.state, task, spec)
+                .filter(|_| self.moved_volumes.is_empty() || task.holds_resources()),
             followers,
             // For a task that has a node, an eviction asks whether it could go elsewhere.
             resumes_on: self.state.resumes_on(task).filter(|_| task.node.is_none()),

@@ -351,3 +351,14 @@ fn a_refused_move_proposes_the_copy_without_data_of_its_own() {
     let refusal = plan_move(&leader.state, TransferId::from_bits(3), &unforced).expect_err("both have a copy");
     assert!(refusal.contains("w2") && !refusal.contains("w1"), "{refusal}");
 }
+
+#[test]
+fn a_task_that_waits_for_its_step_holds_up_no_restore() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    lose(&mut leader, SOURCE);
+    let mut web = ServiceSpec { name: "web".into(), ..mounting("data", 1) };
+    web.placement.after.extend(["step".to_owned()]);
+    leader.start(2, ServiceSpec { name: "step".into(), ..mounting("data", 1) });
+    leader.start(3, web);
+    assert_eq!(restore_target(&leader.state, "data", None), Ok(TARGET));
+}
