@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 
 use super::node_data::stands_for;
 use super::transfers::{
-    MoveRequest, binding_names, check_restore, check_target, ready_copy_of_writers, slots_mounting, volumes_to_move,
+    MoveRequest, binding_names, check_restore, check_target, linked_volumes, ready_copy_of_writers, slots_mounting,
+    volumes_to_move,
 };
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
@@ -194,12 +195,28 @@ pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference
     let slots = slots_mounting(state, &volumes);
     let names = slots.iter().flat_map(|(task, spec)| binding_names(task, spec));
     let homes: BTreeSet<NodeId> = names.flat_map(|name| Vec::from_iter(state.volumes().nodes_with(&name))).collect();
+    // The volumes of a lost node come back one by one, and the first decides the node of all.
+    let linked = linked_volumes(state, name);
+    let has_linked = |node: &Node| {
+        linked.iter().any(|other| {
+            state.volumes().nodes_with(other).any(|home| home == node.id)
+                || state.transfer_of(other).is_some_and(|row| row.node == node.id)
+        })
+    };
     let mut nodes: Vec<&Node> = state.nodes().filter(|node| node.state == NodeState::Ready).collect();
     nodes.sort_by_cached_key(|node| {
         let copy = state.volumes().get(name, node.id);
         let is_own = copy.is_some_and(|row| !row.is_spare);
         let is_unfit = node.availability != Availability::Active || unfit_reason(state, &volumes, node).is_some();
-        (!is_own, !homes.contains(&node.id), is_unfit, copy.is_some(), Reverse(node.inventory.disk_free_bytes))
+        let blocks_later = (unfit_reason(state, &linked, node).is_some(), !has_linked(node));
+        (
+            !is_own,
+            !homes.contains(&node.id),
+            is_unfit,
+            blocks_later,
+            copy.is_some(),
+            Reverse(node.inventory.disk_free_bytes),
+        )
     });
 
     // `--force` is about the copy in use. Only `--to` names another one that may have unsaved data.

@@ -99,6 +99,15 @@ fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(S
     companion_on(state, volumes, |copy| Some(copy.node) != to)
 }
 
+/// Returns a volume, and all that must be on its node, also through services that do not mount it.
+pub(super) fn linked_volumes(state: &State, name: &str) -> Vec<String> {
+    let mut volumes = vec![name.to_owned()];
+    while let Some((_, other)) = companion(state, &volumes, None).filter(|_| volumes.len() < volume::MAX_PER_SERVICE) {
+        volumes.push(other);
+    }
+    volumes
+}
+
 /// Returns a service, and a volume that it needs next to one of these, with a certain copy in use.
 fn companion_on(state: &State, volumes: &[String], is_meant: impl Fn(&Volume) -> bool) -> Option<(String, String)> {
     let stays_behind = |name: &String| {

@@ -3,7 +3,7 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{Availability, Mode, Mount, NodeId, ServiceSpec, TransferId, VolumeOptions};
+use goat_core::model::{Availability, Constraint, Mode, Mount, NodeId, ServiceSpec, TransferId, VolumeOptions};
 use goat_core::state::command::Action;
 use goat_core::volumes::node_data::of_removal;
 use goat_core::volumes::targets::{plan_move, plan_replacement, restore_target, spared_volumes};
@@ -361,4 +361,17 @@ fn a_task_that_waits_for_its_step_holds_up_no_restore() {
     leader.start(2, ServiceSpec { name: "step".into(), ..mounting("data", 1) });
     leader.start(3, web);
     assert_eq!(restore_target(&leader.state, "data", None), Ok(TARGET));
+}
+
+#[test]
+fn a_restore_chooses_a_node_that_the_services_of_linked_volumes_allow() {
+    for (excluded, expected) in [("w2", 3), ("w3", 2)] {
+        let mut leader = running(with_logs());
+        leader.register(Registration::current(3));
+        let mut shipper = ServiceSpec { name: "shipper".into(), ..mounting("logs", 1) };
+        shipper.placement.constraints = vec![Constraint { equal: false, ..on_node(excluded) }];
+        leader.start(2, shipper);
+        lose(&mut leader, SOURCE);
+        assert_eq!(restore_target(&leader.state, "data", None), Ok(NodeId::from_bits(expected)));
+    }
 }
