@@ -144,3 +144,13 @@ def test_apply_says_what_a_change_means_for_the_backups(project: Project) -> Non
     expect(project.apply(), "several services write it")
     project.write("password", "second")
     expect(project.refusal(), "only that opens the store")
+
+
+def test_imported_files_stay_although_the_project_has_gone_back_to_earlier_ones(project: Project, directory: Path) -> None:
+    photo = project.write("src/photo", "photo")
+    project.apply()
+    project.cluster.goatctl("volume", "export", "app__copy.src", directory / "saved.tar")
+    photo.unlink()
+    project.apply()
+    project.cluster.goatctl("volume", "import", "app__copy.src", directory / "saved.tar", "--force", "--monitor", "0")
+    assert project.inside("web", "cat /app/photo") == "photo"

@@ -141,6 +141,12 @@ pub(super) struct Origin {
     pub spec_version: u64,
 }
 
+impl Origin {
+    fn is_before(&self, other: &Self) -> bool {
+        self.cluster == other.cluster && self.volume == other.volume && self.spec_version < other.spec_version
+    }
+}
+
 /// The files that a task brings.
 #[derive(Debug, Clone)]
 pub(super) struct Seed {
@@ -402,10 +408,7 @@ impl List {
 
     /// Whether another service has brought later versions of the seed's files. After a restore, the slots do not show that.
     pub(super) fn supersedes(&self, seed: &Seed) -> bool {
-        let is_earlier = seed.origin.cluster == self.origin.cluster
-            && seed.origin.volume == self.origin.volume
-            && seed.origin.spec_version < self.origin.spec_version;
-        if !is_earlier || seed.is_update || seed.is_first_fill || self.open.is_some() {
+        if !seed.origin.is_before(&self.origin) || seed.is_update || seed.is_first_fill || self.open.is_some() {
             return false;
         }
         // A rollback has an earlier spec, too, and a restored history may lack its files.
@@ -448,7 +451,11 @@ impl List {
         }
         let at = self.history.iter().rposition(|merge| seed.is(&merge.from))?;
         let follows_heir = self.history[at..].iter().any(|merge| self.is_of_heir(merge, seed));
-        (self.last_of_slot(seed).is_some() || follows_heir).then_some(at)
+        // A later spec may have earlier files. It meets them without an update after a restore, or at 0 replicas.
+        // The origin is that of the contents, and says nothing about a change of modes.
+        let is_later = self.revision.digest != seed.revision.digest && self.origin.is_before(&seed.origin);
+        let goes_back = self.last_of_slot(seed).is_some() && !is_later;
+        (goes_back || follows_heir).then_some(at)
     }
 
     /// Whether the seed's slot returns after a failed rename, whose files this merge has brought.
