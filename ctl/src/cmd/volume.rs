@@ -5,6 +5,7 @@ pub mod export;
 mod gzip;
 pub mod import;
 pub mod last_copy;
+mod nested;
 pub mod restore;
 mod set_aside;
 mod steps;

@@ -154,3 +154,12 @@ def test_imported_files_stay_although_the_project_has_gone_back_to_earlier_ones(
     project.apply()
     project.cluster.goatctl("volume", "import", "app__copy.src", directory / "saved.tar", "--force", "--monitor", "0")
     assert project.inside("web", "cat /app/photo") == "photo"
+
+
+def test_an_export_and_an_import_name_the_volume_that_is_mounted_inside(project: Project, directory: Path) -> None:
+    project.define(web=service("./src:/app", "./uploads:/app/uploads"))
+    project.apply("--force")
+    for verb, options in [("export", []), ("import", ["--force", "--monitor", "0"])]:
+        ended = project.cluster.attempt("volume", verb, "app__copy.src", directory / "saved.tar", *options)
+        assert ended.returncode == 0, ended.stderr
+        expect(ended.stderr, 'app__data.uploads at "/app/uploads"')

@@ -9,7 +9,7 @@ use goat_core::model::volume::{anonymous_data, may_be_named};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
-use super::named;
+use super::{named, nested};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
 use crate::cmd::copy::{SAME_NAME, publish, publish_file};
@@ -144,6 +144,8 @@ async fn warn_about_services(client: &Client, volume: &Volume) -> Result<(), Fai
         return Ok(());
     }
     let nodes = client.list_nodes(None).await?.nodes;
+    let specs: Vec<_> = services.iter().filter_map(|service| spec_of(service.spec.as_ref()).ok()).collect();
+    nested::warn(specs.iter(), &volume.name, "the export lacks those files");
     for service in &services {
         let name = name_of(service);
         let mut passing: Vec<String> = Vec::new();

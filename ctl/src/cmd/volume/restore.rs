@@ -11,7 +11,7 @@ use goat_proto::v1::{
 
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{set_aside, steps};
+use super::{nested, set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::apply::data::allows;
@@ -155,6 +155,10 @@ pub(super) async fn warn_about_users(
         ));
     }
     let users = steps::with_their_stacks(context, steps::services_of(volumes, volume)).await?;
+    if !users.is_empty() {
+        let services = current_services(context).await?;
+        nested::warn(services.iter().map(|it| &it.spec), volume, "files that arrive for those paths stay hidden");
+    }
     steps::name_completed(context, volume, &users).await
 }
 
