@@ -120,3 +120,13 @@ def test_an_old_copy_that_was_forgotten_is_still_older_than_the_backup(cluster: 
     cluster.goatctl("volume", "rm", "data", "--node", target)
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     expect(cluster.refusal("volume", "backup", "data"), "the return to an earlier copy")
+
+
+def test_the_first_backup_of_recovered_managers_deletes_none(cluster: Cluster, directory: Path) -> None:
+    back_up(cluster, directory)
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.goatctl("volume", "backup", "data", "--keep-last", 30, "--monitor", "0")
+    recover(cluster, directory / "snapshot")
+    for kept in (3, 1):
+        cluster.goatctl("volume", "backup", "data", "--monitor", "0")
+        assert len(cluster.read("volume", "backups", "data")) == kept

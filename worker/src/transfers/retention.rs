@@ -55,8 +55,8 @@ pub(super) async fn run(
     if expired.is_empty() {
         return Ok(false);
     }
-    if order.is_store_read {
-        postpone(job, "a restore reads the store");
+    if let Some(reason) = reason_to_keep(job, order, &snapshots) {
+        postpone(job, reason);
         return Ok(false);
     }
     expired.extend(failed.iter().filter(|it| it.stored().life == new.life).map(|it| it.id.as_str()));
@@ -74,6 +74,20 @@ pub(super) async fn run(
         }
         pruned => pruned.map(|()| true),
     }
+}
+
+/// Returns why no backup may be deleted now.
+fn reason_to_keep(job: &Job<'_>, order: &BackupOrder, snapshots: &[Snapshot]) -> Option<&'static str> {
+    if order.is_store_read {
+        return Some("a restore reads the store");
+    }
+    let cluster = job.machine.cluster();
+    let since_known = order.known_until_ms.saturating_add(1)..order.started_at_ms;
+    let is_unknown =
+        |it: &Snapshot| !it.is_of(job.id) && since_known.contains(&it.at_ms()) && it.stored().cluster == cluster;
+    (order.known_until_ms > 0 && snapshots.iter().any(is_unknown)).then_some(
+        "the managers do not know some of them; if the managers were recovered, check the --keep options now",
+    )
 }
 
 /// Takes out the backups of a cluster that their transfer has made again, as after a restart of the agent.

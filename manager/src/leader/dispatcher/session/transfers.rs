@@ -137,6 +137,11 @@ fn directory_backup(state: &State, volume: &str) -> Option<v1::DirectoryBackup> 
     Some(v1::DirectoryBackup { volume: volume.into(), directory: known.settings.store.place(), snapshot })
 }
 
+/// In its last phase, the row of the volume's backups has this one already.
+fn known_until_ms(row: &Transfer, known: Option<&VolumeBackups>) -> u64 {
+    row.earlier_backups.as_deref().or(known).and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms)
+}
+
 fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
     known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect()
 }
@@ -240,7 +245,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 has_other_command,
                 failed_transfers: failed_transfers(known),
                 expected_lives: expected_lives(&state, row),
-                known_until_ms: known.and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms),
+                known_until_ms: known_until_ms(row, known),
             })
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
