@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::MAX_FILE_BYTES;
+use goat_core::model::{MAX_FILE_BYTES, ServiceSpec};
 use goat_proto::v1;
 
 use super::archive::{self, Access, Covered, Selection};
@@ -93,6 +93,7 @@ fn classify(uses: &[&ProjectPath<'_>], has_mount_points: bool, context: &Context
 fn classify_inner(
     uses: &[&ProjectPath<'_>],
     (outer_kind, outer): &(Kind, ProjectPath<'_>),
+    drafts: &[PartialService<'_>],
     context: &Context<'_>,
     ignored: &Ignored<'_>,
 ) -> Option<Kind> {
@@ -111,7 +112,7 @@ fn classify_inner(
     if target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *volume && it.subpath == subpath) {
         return Some(part);
     }
-    if !is_written && uses.iter().any(|one| is_sent_read_only(&one.mount.target, context)) {
+    if !is_written && uses.iter().any(|one| is_sent_read_only(one, drafts, context)) {
         if !has_files {
             warn_unshared("to share it, apply the file once without this mount");
         }
@@ -131,7 +132,8 @@ fn classify_inner(
 
     // A service that writes sent files needs a volume into which they are merged. But a stack that was removed has left its data
     // in the outer volume, or the inner one would exist.
-    let is_left = has_outer_volume && target.current.is_empty();
+    let is_left =
+        has_outer_volume && target.current.iter().flat_map(|spec| &spec.mounts).all(|it| it.source != *volume);
     if has_files && is_written && matches!(outer_kind, Kind::Copy(_)) && !is_left {
         return None;
     }
@@ -168,13 +170,14 @@ fn warn_about_own_volume(field: &Field<'_>, outer: &str, existing: Option<&str>)
     field.warn(format!("{effect}; one volume needs an admin, and `goatctl cluster upgrade`"));
 }
 
-/// Whether a running service has a read-only archive at a target.
-fn is_sent_read_only(target: &str, context: &Context<'_>) -> bool {
-    context
-        .target
-        .current
-        .iter()
-        .any(|spec| archive_at(spec, target).is_some() && spec.mounts.iter().all(|mount| mount.target != target))
+/// Whether a running service has a path as a read-only archive. The service may have another name now.
+fn is_sent_read_only(one: &ProjectPath<'_>, drafts: &[PartialService<'_>], context: &Context<'_>) -> bool {
+    let target = &one.mount.target;
+    let has_other_path = |name: &String| {
+        drafts.iter().any(|draft| draft.spec.name == *name && draft.paths.iter().all(|it| it.path != one.path))
+    };
+    let mut specs = context.target.current.iter().filter(|spec| !has_other_path(&spec.name));
+    specs.any(|spec| archive_at(spec, target).is_some() && spec.mounts.iter().all(|mount| mount.target != *target))
 }
 
 fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignored: &Ignored<'_>) -> Kinds<'a> {
@@ -189,7 +192,7 @@ fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignore
         let outer = path.ancestors().filter_map(|parent| kinds.get(parent)).find(is_written_volume);
         let inner = outer
             .filter(|_| path.is_dir() || !path.exists())
-            .and_then(|outer| classify_inner(own, outer, context, ignored));
+            .and_then(|outer| classify_inner(own, outer, drafts, context, ignored));
         let kind = inner.unwrap_or_else(|| classify(own, needs_mount_points(path, drafts), context));
         kinds.insert((*path).clone(), (kind, own[0].clone()));
     }
@@ -219,6 +222,7 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     });
     let volumes: Vec<(&String, &ProjectPath<'_>)> = volumes.collect();
     volumes.iter().for_each(|(name, one)| warn_about_unused_volume(name, one, context));
+    kinds.values().for_each(|(kind, one)| warn_about_data_elsewhere(kind, one, drafts, context));
     for draft in drafts {
         add_inner_volumes(draft, &volumes);
         let is_file = |target: &str| {
@@ -247,6 +251,34 @@ fn warn_about_unused_volume(used: &str, one: &ProjectPath<'_>, context: &Context
              FILE.tar` and {}; otherwise remove {other}",
             import_hint(used, "FILE.tar")
         ));
+    }
+}
+
+/// Warns if a directory does not get the volume that may have its data. Only running services are compared with their earlier mounts.
+fn warn_about_data_elsewhere(kind: &Kind, one: &ProjectPath<'_>, drafts: &[PartialService<'_>], context: &Context<'_>) {
+    let ProjectPath { field, relative, .. } = one;
+    let target = context.target;
+    let around = Path::new(relative)
+        .ancestors()
+        .filter_map(Path::to_str)
+        .take_while(|dir| !dir.is_empty() || one.path.starts_with(&context.project.dir));
+    let mut names = around.flat_map(|dir| volume_names(if dir.is_empty() { "." } else { dir }, context));
+    let Some(volume) = names.find(|name| target.data.contains(name)) else { return };
+    let writers =
+        target.current.iter().filter(|spec| spec.mounts.iter().any(|it| it.source == volume && !it.read_only));
+    let (selected, others): (Vec<&ServiceSpec>, Vec<&ServiceSpec>) =
+        writers.partition(|spec| drafts.iter().any(|draft| draft.spec.name == spec.name));
+    match (kind, others.first()) {
+        _ if !selected.is_empty() => {}
+        (Kind::Data(own) | Kind::Copy(own), _) if !target.data.contains(own) => field.warn(format!(
+            "{relative} gets the new volume {own}, and what services may have written there stays in {volume}; to bring that, run \
+             `goatctl volume export {volume} DIR`, and import that part of DIR into the new volume"
+        )),
+        (Kind::ReadOnly, Some(writer)) if !is_settings(&one.mount.target) => field.warn(format!(
+            "gets the project's files, not what {} writes into {volume}; if that service has a profile, select it, too",
+            writer.name
+        )),
+        _ => {}
     }
 }
 

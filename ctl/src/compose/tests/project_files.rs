@@ -210,3 +210,41 @@ fn a_new_volume_of_an_inner_directory_names_the_outer_one_that_may_have_its_data
     assert!(!warns(&["s__data.d", "s__data.d.db"], false));
     assert!(!warns(&[], false));
 }
+
+/// Returns the stack and the warnings of `after`, where `before` has created the volumes and `running` still exist.
+fn applied_after(before: &str, running: &[&str], after: &str) -> (Stack, String) {
+    let dir = project_with(&[("d/conf", b"a"), ("d/up/logo", b"b"), ("www/index", b"c")]);
+    let load = |services: &str, target| {
+        let text = format!("name: s\nservices: {{{}}}", services.replace("volumes", "image: 'a:1', volumes"));
+        load_in(dir.path(), &text, Target { has_subpaths: true, ..target }).expect("it is valid")
+    };
+    let (first, _) = load(before, Target::default());
+    let current = first.services.into_iter().map(|it| it.spec).filter(|spec| running.contains(&&*spec.name)).collect();
+    let (stack, warnings) =
+        load(after, Target { current, data: first.directories.into_keys().collect(), ..Target::default() });
+    (stack, warnings.concat())
+}
+
+#[test]
+fn an_unrelated_service_does_not_part_an_inner_directory_from_its_data() {
+    let before = "docs: {volumes: ['./www:/www:ro']}, tool: {volumes: ['./d:/all']}";
+    for mount in ["./d/up:/up", "./d/up:/www:ro"] {
+        let (stack, _) = applied_after(before, &["s-docs"], &format!("{before}, web: {{volumes: ['{mount}']}}"));
+        let mounts = Vec::from_iter(stack.services[2].spec.mounts.iter().map(|it| (&*it.source, &*it.subpath)));
+        assert_eq!(mounts, [("s__copy.d", "up")], "{mount}");
+    }
+}
+
+#[test]
+fn a_new_service_is_warned_if_the_data_of_its_directory_is_elsewhere() {
+    let tool = "tool: {volumes: ['./d:/all']}";
+    for (before, running, after, expected) in [
+        (tool, &["s-tool"][..], "db: {volumes: ['./d/db:/db']}", "stays in s__copy.d;"),
+        (tool, &["s-tool"], "save: {volumes: ['./d:/d:ro']}", "not what s-tool writes"),
+        ("a: {volumes: ['.:/a']}", &[], "a: {volumes: ['.:/a']}, b: {volumes: ['./pics:/p']}", "stays in s__copy."),
+    ] {
+        let (_, warnings) = applied_after(before, running, after);
+        assert!(warnings.contains(expected), "{after}: {warnings}");
+    }
+    assert_eq!(applied_after(tool, &[], tool).1, "");
+}
