@@ -274,3 +274,11 @@ def test_a_backup_waits_for_an_awaited_migration_that_may_restart(cluster: Clust
         assert applying.wait(timeout=120) == 0
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
     assert (cluster.files("data") / "runs").read_text() == "run\n"
+
+
+def test_the_plan_shows_a_shorter_retention(project: Project, directory: Path) -> None:
+    for keep_last in (30, 1):
+        backup = {"store": str(directory / "store"), "password_secret": "password", "pause": True, "keep_last": keep_last}
+        project.write({"db": service("data:/data")}, volumes={"data": {"name": "data", "x-goat": {"backup": backup}}})
+        plan = project.apply()
+    expect(plan, "~ backups of the volume data: keep_last 30 -> 1")

@@ -70,7 +70,13 @@ impl BackupChanges {
 
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.changes.iter().map(|(name, settings)| {
-            format!("  {} backups of the volume {name}", if settings.is_some() { '~' } else { '-' })
+            let Some(settings) = settings else { return format!("  - backups of the volume {name}") };
+            let changes = self.earlier.get(name).map(|earlier| changed_times(earlier, settings)).unwrap_or_default();
+            format!(
+                "  ~ backups of the volume {name}{}{}",
+                if changes.is_empty() { "" } else { ": " },
+                changes.join(", ")
+            )
         })
     }
 
@@ -105,6 +111,20 @@ impl BackupChanges {
             });
         }
     }
+}
+
+/// Describes the changes of when backups are made, and of how long they stay.
+fn changed_times(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<String> {
+    let counts = [
+        ("keep_last", old.keep_last, new.keep_last),
+        ("keep_daily", old.keep_daily, new.keep_daily),
+        ("keep_weekly", old.keep_weekly, new.keep_weekly),
+        ("keep_monthly", old.keep_monthly, new.keep_monthly),
+    ];
+    let counts =
+        counts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from} -> {to}"));
+    let schedule = (old.schedule != new.schedule).then(|| format!("schedule {:?} -> {:?}", old.schedule, new.schedule));
+    schedule.into_iter().chain(counts).collect()
 }
 
 /// Returns the settings of the file with the stored options that it omits, and names those.
