@@ -75,7 +75,9 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs, &mut findings).await?;
     data::check_global(&context.client, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
-    let preview = check::check(&context.client, &planned, &networks, &files, args.dry_run).await?;
+    // The managers do not know the volumes that were just found, so they would predict other nodes.
+    let with_preview = args.dry_run && volumes.is_empty();
+    let preview = check::check(&context.client, &planned, &networks, &files, with_preview).await?;
     check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;
     findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, &current, args.dry_run).await?;
