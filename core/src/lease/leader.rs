@@ -164,6 +164,11 @@ impl LeaderLeases {
             && since_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) >= wait_ms)
     }
 
+    /// Whether a worker was lately refused for its name. It registers once that node is down, and may have the newest data.
+    pub fn has_name_claim(&self, now_ms: u64) -> bool {
+        self.nodes.values().any(|entry| entry.claimed_since_ms(now_ms).is_some())
+    }
+
     /// Records that a peer reached the node with a probe that began at `probed_ms`.
     pub fn record_peer_contact(&mut self, node: NodeId, probed_ms: u64) {
         if let Some(entry) = self.nodes.get_mut(&node) {

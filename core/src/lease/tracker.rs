@@ -153,6 +153,7 @@ impl LeaseTracker {
         self.settle_scale(now_ms, queue);
         if let Some(restore) = state.pending_restore()
             && self.leases.are_all_nodes_accounted_for(now_ms)
+            && !self.leases.has_name_claim(now_ms)
         {
             self.in_flight.submit(queue, ProposalKey::FinishRestore, Proposal::at_version(restore.version));
         }

@@ -304,3 +304,12 @@ fn a_reverted_state_change_is_returned_again_unless_the_node_has_responded() {
     assert_eq!(leases.state_changes(wait_ms + 2, |_| true), []);
     assert!(leases.suspects(wait_ms + 3).is_empty());
 }
+
+#[test]
+fn a_claim_to_a_name_outlasts_its_node_only_for_a_while() {
+    let down_ms = LeasePolicy::default().manager_wait_ms();
+    let mut leases = with_responding_peer(NodeState::Disconnected);
+    leases.record_name_claim(NODE, down_ms);
+    assert_eq!(leases.state_changes(down_ms, |_| true), [(NODE, NodeState::Down)]);
+    assert_eq!([down_ms + 1_000, down_ms + 15_000].map(|at_ms| leases.has_name_claim(at_ms)), [true, false]);
+}
