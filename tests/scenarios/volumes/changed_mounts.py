@@ -403,3 +403,13 @@ def test_apply_warns_of_the_backups_of_a_global_writer(cluster: Cluster, project
         db = service(f"data:/data:{mode}", deploy={"mode": "global", "placement": {"constraints": constraints}})
         project.write({"db": db}, volumes={"data": {"x-goat": {"backup": backup}}})
         assert ("is global" in project.apply("--dry-run")) == warns
+
+
+def test_an_empty_volume_keeps_the_mode_that_a_step_has_given_it(cluster: Cluster, project: Project, directory: Path) -> None:
+    spool = directory / "spool"
+    spool.mkdir(0o755)
+    cluster.add_image("spool:1", [spool])
+    steps = [{"command": ["chmod", "777", str(spool)]}]
+    project.write({"web": service(f"spool:{spool}", image="spool:1", pre_start=steps)}, volumes={"spool": {}})
+    project.apply()
+    assert project.inside("web", f"stat -c %a {spool}") == "777"
