@@ -197,7 +197,7 @@ async fn check_is_restorable(job: &Job<'_>, name: &str) -> Result<(), Error> {
     let (_, dir) = job.machine.volume(name).await?;
     if dir.is_symlink() {
         return Err(Error::permanent(format!(
-            "{} is a link, and restic would save only that; mount its target there instead, or use --dump",
+            "{} is a link, and restic would save only that; use --dump, or mount its target there instead, which Docker 20.10 undoes at each start",
             dir.display()
         )));
     }

@@ -6,7 +6,7 @@
 //! | `goat-first-use.json` | like `goat-use.json`, for the last transfer that has filled the volume, or else for its first task |
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label, and the restore or load that has brought it back |
-//! | `goat-mounted` | none; it exists if a disk was mounted at the directory for a task, until a task finds data without one |
+//! | `goat-mounted` | none; it exists if a disk was mounted at the directory for a task, until a task or a transfer finds none |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
 use std::collections::{BTreeSet, HashMap};
@@ -122,9 +122,11 @@ impl LocalVolume {
         if let Some(before) = self.copy_record() {
             record.former_ids = std::iter::once(before.id).chain(before.former_ids).take(MAX_FORMER_IDS).collect();
         }
+        let has_disk = self.dir.as_deref().is_some_and(mount_points::is_mount_point);
         let renewed = durable::write(&path, &record).or_else(|_| durable::remove(&path));
         renewed
             .and(durable::remove(&path.with_file_name(FIRST_USE_FILE)))
+            .and(if has_disk { Ok(()) } else { durable::remove(&path.with_file_name(MOUNTED_FILE)) })
             .map_err(|error| Error::agent(error.to_string()))
     }
 }
@@ -159,7 +161,7 @@ fn binds_empty_dir(options: &HashMap<String, String>) -> bool {
     is_bind && options.get("device").is_some_and(|device| has_data(Path::new(device)) == Some(false))
 }
 
-/// Records whether the directory of a volume is the mount point of a disk. Returns whether it is one, or has lost its disk, and is empty.
+/// Records whether the directory of a volume is the mount point of a disk. Returns whether it is an empty one, or has lost its disk.
 fn track_disk(dir: &Path, is_mounted: bool) -> bool {
     let mark = dir.with_file_name(MOUNTED_FILE);
     let was_mounted = mark.exists();
@@ -170,14 +172,12 @@ fn track_disk(dir: &Path, is_mounted: bool) -> bool {
     if !was_mounted && let Err(error) = atomic_file::replace(&mark, b"", Durability::Machine) {
         warn!(%error, "the disk of a volume could not be recorded on its node");
     }
-    // The data is on Docker's disk now.
-    if !is_mounted
-        && !is_empty
-        && let Err(error) = durable::remove(&mark)
-    {
+    // The new life is on Docker's disk.
+    if !is_mounted && let Err(error) = durable::remove(&mark) {
         warn!(%error, "the record of a volume's former disk could not be deleted");
     }
-    is_empty
+    // Files below a mount point are usually those from before the disk.
+    is_empty || !is_mounted
 }
 
 /// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
@@ -260,9 +260,8 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
         let Ok(life) = life.parse() else { continue };
         let was_marked = request.required_data.iter().any(|data| data.source == *name && data.is_marked);
         let dir_if_new = move || {
-            let is_empty_disk =
-                plain_dir(&volume).is_some_and(|dir| track_disk(dir, mount_points::is_mount_point(dir)));
-            if is_empty_disk || binds_empty_dir(&volume.options) {
+            let lacks_data = plain_dir(&volume).is_some_and(|dir| track_disk(dir, mount_points::is_mount_point(dir)));
+            if lacks_data || binds_empty_dir(&volume.options) {
                 return mount_point(&volume).map(Path::to_path_buf);
             }
             // GOAT has created it, with the life in a label.
@@ -333,11 +332,14 @@ mod tests {
         let dir = root.path().join("_data");
         std::fs::create_dir(&dir).expect("created");
         assert!(mount_points::is_mount_point(Path::new("/proc")) && !mount_points::is_mount_point(&dir));
-        for was_mounted in [false, true, false] {
-            std::fs::write(dir.join("db"), "rows").expect("written");
-            assert!(!track_disk(&dir, was_mounted));
-            std::fs::remove_file(dir.join("db")).expect("removed");
-            assert_eq!(track_disk(&dir, false), was_mounted);
-        }
+        assert_eq!(
+            [false, true, false, false].map(|is_mounted| track_disk(&dir, is_mounted)),
+            [false, true, true, false]
+        );
+        std::fs::write(dir.join("db"), "rows").expect("written");
+        assert_eq!(
+            [false, true, false, false].map(|is_mounted| track_disk(&dir, is_mounted)),
+            [false, false, true, false]
+        );
     }
 }
