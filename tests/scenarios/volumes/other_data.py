@@ -282,3 +282,22 @@ def test_the_plan_shows_a_shorter_retention(project: Project, directory: Path) -
         project.write({"db": service("data:/data")}, volumes={"data": {"name": "data", "x-goat": {"backup": backup}}})
         plan = project.apply()
     expect(plan, "~ backups of the volume data: keep_last 30 -> 1")
+
+
+def create_with_docker(cluster: Cluster, name: str, rows: str, worker: str = "w1") -> None:
+    cluster.docker(worker, "/volumes/create", "--json", json.dumps({"Name": name}))
+    (cluster.files(name, worker) / "db").write_text(rows)
+
+
+def test_a_second_volume_of_compose_displaces_no_backup_of_the_first(cluster: Cluster, project: Project, directory: Path) -> None:
+    create_with_docker(cluster, "data", "production")
+    project.write({"db": service("data:/data")}, volumes=VOLUMES)
+    project.apply()
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    cluster.goatctl("volume", "backup", "data", "--pause", "--keep-last", 1, *store, *NOW)
+    cluster.remove_services()
+    cluster.remove_volumes()
+    create_with_docker(cluster, "data", "trial")
+    project.apply()
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    assert restic(directory / "store", "dump", "latest", "_data/db") == "production"

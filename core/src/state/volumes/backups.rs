@@ -41,7 +41,10 @@ impl State {
     /// is saved or deleted then.
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
         let (Some(saved), Ok(copy)) = (row.life_in_any_store(), self.only_copy(&row.volume)) else { return false };
-        self.format() >= LIVES_FORMAT && saved != copy.life()
+        // All volumes that other programs have created have the same life.
+        let is_given_up = row.saved_copy.is_some_and(|saved| saved.at_ms < row.given_up_at_ms);
+        let is_substitute = saved == LifeId::ADOPTED && is_given_up && copy.created_at_ms >= row.given_up_at_ms;
+        self.format() >= LIVES_FORMAT && (saved != copy.life() || is_substitute)
     }
 
     /// Whether a spare copy was set aside, or found, before the last backup.
