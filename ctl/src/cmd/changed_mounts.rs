@@ -6,6 +6,7 @@
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, with the files of PostgreSQL | another `PGDATA` | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
+//! | such data, read-only | another subpath | a warning |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
 //! | such data | any other mount or a sent directory below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
@@ -86,6 +87,8 @@ impl fmt::Display for MountChange {
 
 /// Compares the mounts of a service with those that it, or the service that takes its place, will have.
 pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Vec<MountChange> {
+    let before = &with_every_tmpfs(before);
+    let after = &with_every_tmpfs(after);
     let mut changes = Vec::new();
     for old in before.mounts.iter().filter(|old| is_lasting(old, before)) {
         let source = source_of(old, before);
@@ -103,22 +106,35 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         }
         // A reader leaves nothing behind. It is only harmed by an empty volume, and by files that lack what others wrote.
         let gets_files = new.is_none() && is_in_files(after, &old.target);
-        if old.read_only
+        let is_harmless = old.read_only
             && !(gets_files && is_local_volume(old, before))
-            && !new.is_some_and(|new| known.lacks(new, after))
-        {
+            && !new.is_some_and(|new| known.lacks(new, after));
+        // Only the node knows whether a subpath exists.
+        if is_harmless && new.is_none_or(|new| new.subpath.is_empty()) {
             continue;
         }
         changes.push(MountChange {
             service: after.name.clone(),
             old: Mount { source, ..old.clone() },
             new: describe_target(after, &old.target, known),
-            needs_consent: (is_recorded || is_on_server(old, before)) && !after.placement.allow_empty_volumes,
+            needs_consent: !is_harmless
+                && (is_recorded || is_on_server(old, before))
+                && !after.placement.allow_empty_volumes,
             is_of_variable: false,
         });
     }
     changes.extend(before.mounts.iter().filter_map(|old| other_options(old, before, after)));
     changes
+}
+
+/// A tmpfs with options is no mount of a spec, and covers the one at its target.
+fn with_every_tmpfs(spec: &ServiceSpec) -> ServiceSpec {
+    let mut whole = spec.clone();
+    for target in spec.container.tmpfs_options.keys() {
+        whole.mounts.retain(|mount| Path::new(&mount.target) != Path::new(target));
+        whole.mounts.push(Mount { target: target.clone(), tmpfs: Some(Default::default()), ..Mount::default() });
+    }
+    whole
 }
 
 fn other_directory(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Option<MountChange> {

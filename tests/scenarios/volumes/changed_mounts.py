@@ -413,3 +413,13 @@ def test_an_empty_volume_keeps_the_mode_that_a_step_has_given_it(cluster: Cluste
     project.write({"web": service(f"spool:{spool}", image="spool:1", pre_start=steps)}, volumes={"spool": {}})
     project.apply()
     assert project.inside("web", f"stat -c %a {spool}") == "777"
+
+
+def test_a_tmpfs_with_options_and_a_readers_other_directory_are_noticed(project: Project) -> None:
+    services = {"db": service("./data:/data"), "web": service("./data/media:/media:ro")}
+    project.write(services)
+    project.apply()
+    project.write(services | {"db": service("./data:/data", tmpfs=["/data:rw"])})
+    expect(project.refusal(), "a tmpfs covers the mount at /data", "data is at stake")
+    project.write(services | {"web": service("./data/meida:/media:ro")})
+    expect(project.apply("--dry-run"), f"warning: /media of {project.name}-web changes")

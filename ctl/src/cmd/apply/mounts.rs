@@ -29,6 +29,12 @@ impl Comparison<'_> {
         // The steps of `pre_start` repeat the mounts of their owner, which comes first.
         let mut reported = BTreeSet::new();
         for spec in self.planned.iter().filter_map(PlannedService::new_spec) {
+            for target in spec.container.tmpfs_options.keys().filter(|target| mount_at(spec, target).is_some()) {
+                findings.warn(format!(
+                    "a tmpfs covers the mount at {target} of {}, so its files end with each task",
+                    spec.name
+                ));
+            }
             let Some(before) = self.spec_before(spec) else { continue };
             if before.name != spec.name && before.replicas() != spec.replicas() && has_same_program(before, spec) {
                 let (old, new) = (&before.name, &spec.name);
