@@ -301,3 +301,13 @@ def test_a_second_volume_of_compose_displaces_no_backup_of_the_first(cluster: Cl
     project.apply()
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     assert restic(directory / "store", "dump", "latest", "_data/db") == "production"
+
+
+def test_backups_that_get_an_outdated_password_are_named(project: Project, directory: Path) -> None:
+    backup = {"store": str(directory / "store"), "password_secret": "shop-key", "pause": True}
+    for password, options in [("first", {}), ("second", {}), ("second", {"x-goat": {"backup": backup}})]:
+        project.put("key", password)
+        volumes = {"data": {"name": "data", **options}}
+        project.write({"db": service("data:/data", secrets=["key"])}, volumes=volumes, secrets={"key": {"file": "key"}})
+        output = project.apply()
+    expect(output, "the first content of the secret shop-key; the new one is shop-key.v2")

@@ -39,7 +39,7 @@ impl BackupChanges {
         for (name, declared) in &stack.backups {
             let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
-                warn_about_unused_options(stack, name, wanted, new_files);
+                warn_about_unused_options(stack, name, wanted);
                 warn_about_global_writers(&context.client, stack, name).await?;
             }
             if stored.get(name).and_then(resolved) != wanted.as_ref().and_then(resolved) {
@@ -203,7 +203,7 @@ fn secrets_of(settings: &v1::BackupSettings) -> impl Iterator<Item = &String> {
     names.filter(|name| !name.is_empty())
 }
 
-fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSettings, new_files: &[NewFile]) {
+fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSettings) {
     let warn = |text: String| print_stderr(&format!("warning: the backups of {volume}: {text}"));
     if wanted.schedule.is_empty() && !wanted.time_zone.is_empty() {
         warn("`time_zone` has no effect without `schedule`".into());
@@ -225,8 +225,9 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
         warn("they fail while several services write it; name the one for the dump with `service`".into());
     }
     for secret in secrets_of(wanted) {
-        if let Some(new) = new_files.iter().find(|new| new.base == *secret && new.file.name != *secret) {
-            warn(format!("they keep the first content of the secret {secret}; the new one is {}", new.file.name));
+        let mut used = stack.services.iter().flat_map(|it| &it.spec.files).filter(|it| it.kind == FileKind::Secret);
+        if let Some(later) = used.find(|it| it.name != *secret && file::version(&it.name, secret).is_some()) {
+            warn(format!("they keep the first content of the secret {secret}; the new one is {}", later.name));
         }
     }
 }
