@@ -266,6 +266,12 @@ pub fn dns_label(text: &str) -> String {
     text.chars().map(replaced).collect::<String>().trim_matches('-').to_owned()
 }
 
+/// The volume of a project's directory has one of two names, depending on whether the first checkout had files in it.
+pub fn other_volume_name(name: &str) -> String {
+    let (own, other) = if name.contains("__copy.") { ("__copy.", "__data.") } else { ("__data.", "__copy.") };
+    name.replacen(own, other, 1)
+}
+
 /// Returns a part of the name of a volume or a secret for a path. Two paths get two different ones.
 fn path_label(path: &str, max_bytes: usize) -> String {
     let is_kept = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');

@@ -311,3 +311,15 @@ def test_backups_that_get_an_outdated_password_are_named(project: Project, direc
         project.write({"db": service("data:/data", secrets=["key"])}, volumes=volumes, secrets={"key": {"file": "key"}})
         output = project.apply()
     expect(output, "the first content of the secret shop-key; the new one is shop-key.v2")
+
+
+def test_the_volumes_of_an_earlier_cluster_are_found_under_each_kind_of_name(cluster: Cluster, project: Project, directory: Path) -> None:
+    for name in ("shop__copy.uploads", "own-1", "own-2"):
+        create_with_docker(cluster, name, name, "w3")
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "restore", "own-1", *store), "w3 has a Docker volume own-1")
+    services = {"web": service("./uploads:/data"), "db": service("own:/data", deploy={"replicas": 2})}
+    project.write(services, volumes={"own": {"name": "own-{{.Task.Slot}}"}})
+    project.apply()
+    found = [cluster.goatctl("exec", f"shop-{task}", "cat", "/data/db") for task in ("web.1", "db.1", "db.2")]
+    assert found == ["shop__copy.uploads", "own-1", "own-2"]

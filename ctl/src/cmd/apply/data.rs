@@ -23,6 +23,8 @@ use crate::exit::{Exit, Failure};
 
 /// Nodes that are asked at the same time.
 const PARALLEL_NODES: usize = 8;
+const SLOT: &str = "{{.Task.Slot}}";
+const MAX_SEARCHED_SLOTS: u32 = 8;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A volume that one node has.
@@ -40,6 +42,8 @@ pub async fn find(
 ) -> Result<Vec<Found>, Failure> {
     let names_of = |spec| mounts::binding_mounts(spec).map(|mount| &mount.source).filter(|name| !name.contains("{{"));
     let mut unknown: BTreeSet<&String> = specs.iter().copied().flat_map(names_of).collect();
+    let of_slots: Vec<String> = specs.iter().flat_map(|spec| names_in_slots(spec)).collect();
+    unknown.extend(&of_slots);
     let local = specs.iter().flat_map(|spec| mounts::local_mounts(spec)).map(|mount| &mount.source);
     unknown.extend(local.filter(|name| stack.external_volumes.contains(*name) && !name.contains("{{")));
     if unknown.is_empty() || stack.rules == Rules::First {
@@ -62,8 +66,9 @@ pub async fn find(
         let nodes_of = |name: &String| -> BTreeSet<&str> {
             recorded.iter().filter(|it| it.name == *name).map(|it| &*it.node).collect()
         };
+        let of_first_slot = Vec::from_iter(mounts::binding_mounts(spec).map(|mount| mount.source.replace(SLOT, "1")));
         let placed: BTreeMap<_, _> =
-            names_of(spec).map(|name| (name, nodes_of(name))).filter(|(_, nodes)| !nodes.is_empty()).collect();
+            of_first_slot.iter().map(|name| (name, nodes_of(name))).filter(|(_, nodes)| !nodes.is_empty()).collect();
         if placed.values().cloned().reduce(|a, b| &a & &b).is_some_and(|common| common.is_empty()) {
             let places =
                 placed.into_iter().map(|(name, nodes)| format!("{name} on {}", Vec::from_iter(nodes).join(" and ")));
@@ -75,6 +80,35 @@ pub async fn find(
         }
     }
     Ok(found)
+}
+
+/// Returns the volumes that the first replicas have for themselves, such as the anonymous ones of a Compose file.
+fn names_in_slots(spec: &ServiceSpec) -> Vec<String> {
+    let mut names = Vec::new();
+    for mount in mounts::binding_mounts(spec).filter(|mount| mount.source.contains(SLOT)) {
+        let slots = 1..=spec.replicas().min(MAX_SEARCHED_SLOTS);
+        names.extend(
+            slots.map(|slot| mount.source.replace(SLOT, &slot.to_string())).filter(|name| !name.contains("{{")),
+        );
+    }
+    names
+}
+
+/// Returns the copies of some volumes on the nodes that answer.
+pub async fn locate(client: &Client, names: &BTreeSet<&String>) -> Result<Vec<Found>, Failure> {
+    let mut found = Vec::new();
+    for (node, answer) in ask_all(client, names).await? {
+        found.extend(answer.into_iter().flatten().map(|name| Found { name, node: node.clone() }));
+    }
+    Ok(found)
+}
+
+async fn ask_all(client: &Client, names: &BTreeSet<&String>) -> Result<Vec<(Node, Option<Vec<String>>)>, Failure> {
+    let mut nodes = client.list_nodes(None).await?.nodes;
+    nodes.retain(may_have_volumes);
+    let answers: Vec<_> =
+        stream::iter(&nodes).map(|node| ask(client, node, names)).buffered(PARALLEL_NODES).collect().await;
+    Ok(nodes.into_iter().zip(answers).collect())
 }
 
 /// Finds the global services that will run on no node with their data. No volume ties their tasks, which would start empty.
@@ -115,14 +149,11 @@ async fn search(
     names: &BTreeSet<&String>,
     findings: &mut Findings,
 ) -> Result<Vec<Found>, Failure> {
-    let mut nodes = client.list_nodes(None).await?.nodes;
-    nodes.retain(may_have_volumes);
-    let answers: Vec<_> =
-        stream::iter(&nodes).map(|node| ask(client, node, names)).buffered(PARALLEL_NODES).collect().await;
+    let answers = ask_all(client, names).await?;
     let mut found = Vec::new();
     for name in names {
         let mut places = Places::default();
-        for (node, answer) in nodes.iter().zip(&answers) {
+        for (node, answer) in &answers {
             match answer {
                 Some(volumes) if volumes.contains(name) => places.with.push(node),
                 Some(_) => places.without.push(node),
@@ -148,7 +179,10 @@ impl<'a> Places<'a> {
     /// Returns the node whose volume tasks will use, if that is certain.
     fn choose(&self, stack: &Stack, name: &str, findings: &mut Findings) -> Result<Option<&'a Node>, Failure> {
         let specs = || stack.services.iter().map(|service| &service.spec);
-        let tied: Vec<_> = specs().filter(|spec| mounts::binding_mounts(spec).any(|it| it.source == name)).collect();
+        let is_tied = |spec: &ServiceSpec| {
+            mounts::binding_mounts(spec).any(|it| it.source == name) || names_in_slots(spec).iter().any(|it| it == name)
+        };
+        let tied: Vec<_> = specs().filter(|spec| is_tied(spec)).collect();
         if self.with.is_empty() {
             return self.check_absent(stack, name, !tied.is_empty(), findings).map(|()| None);
         }

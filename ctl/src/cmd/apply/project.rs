@@ -13,7 +13,9 @@ use super::default_network;
 use crate::cli::ApplyArgs;
 use crate::cmd::restore::current_services;
 use crate::command_context::CommandContext;
-use crate::compose::{self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label};
+use crate::compose::{
+    self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label, other_volume_name,
+};
 use crate::exit::{Failure, print_stderr};
 
 /// Returns the stack, and prints the warnings about it.
@@ -52,12 +54,38 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
     target.data = known_data(context, &target.current).await?;
     target.has_subpaths = super::data::has_subpaths(&context.client).await?;
     let project = if is_first { &first } else { &composed };
-    let (stack, warnings) = default_network::load_stack(context, |implicit| read(project, &target, implicit)).await?;
+    let (mut stack, mut warnings) =
+        default_network::load_stack(context, |implicit| read(project, &target, implicit)).await?;
+    let found = unrecorded_directories(context, &stack, &target.data).await?;
+    if !found.is_empty() {
+        target.data.extend(found);
+        (stack, warnings) = default_network::load_stack(context, |implicit| read(project, &target, implicit)).await?;
+    }
     warnings.iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
     Ok(Stack {
         directories: stack.directories.into_iter().filter(|(name, _)| !target.data.contains(name)).collect(),
         ..stack
     })
+}
+
+/// Returns the volumes that nodes have for the stack's new directories. Another cluster may have chosen the other one of their two names.
+async fn unrecorded_directories(
+    context: &CommandContext,
+    stack: &Stack,
+    known: &BTreeSet<String>,
+) -> Result<Vec<String>, Failure> {
+    let new = stack.directories.keys().filter(|name| !known.contains(*name));
+    let names: Vec<String> = new.flat_map(|name| [name.clone(), other_volume_name(name)]).collect();
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+    let found = super::data::locate(&context.client, &names.iter().collect()).await?;
+    // If both exist, the checkout decides.
+    Ok(names
+        .chunks(2)
+        .filter_map(|pair| pair.iter().find(|name| found.iter().any(|it| it.name == **name)))
+        .cloned()
+        .collect())
 }
 
 fn invocation(args: &ApplyArgs) -> Result<Invocation, Failure> {

@@ -13,10 +13,11 @@ use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
 use super::{nested, set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
-use crate::client::{Control, TransfersClient, new_request_id};
-use crate::cmd::apply::data::allows;
+use crate::client::{Client, Control, TransfersClient, new_request_id};
+use crate::cmd::apply::data::{allows, locate};
 use crate::cmd::restore::current_services;
 use crate::command_context::CommandContext;
+use crate::compose::other_volume_name;
 use crate::exit::{Failure, print_stderr};
 use crate::wait::WaitOutcome;
 
@@ -127,11 +128,29 @@ async fn start(
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
         set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
+    check_no_node_has(&context.client, &request, volumes).await?;
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
     if let Some(volume) = started.volumes.first() {
         warn_about_users(context, volume, volumes).await?;
     }
     Ok(started)
+}
+
+/// Refuses to restore a volume that the cluster does not know while a node has it. The managers may choose another node.
+async fn check_no_node_has(client: &Client, request: &RestoreVolumeRequest, volumes: &[Volume]) -> Result<(), Failure> {
+    let name = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
+    let is_decided = request.force || !request.node.is_empty() || !request.load_command.is_empty();
+    if is_decided || volumes.iter().any(|copy| copy.name == *name) {
+        return Ok(());
+    }
+    let Some(found) = locate(client, &[name].into()).await?.pop() else { return Ok(()) };
+    let node = found.node.name;
+    Err(Failure::failed(format!(
+        "{node} has a Docker volume {name}, which the cluster has not recorded; it may be newer than the backup"
+    ))
+    .with_hint(format!(
+        "`goatctl apply` uses that volume, and `--to {node} --force` replaces it; --as NAME restores into another one"
+    )))
 }
 
 /// Whether a command drops only the tables of its dump.
@@ -171,8 +190,7 @@ fn unmounted_warning(volume: &str, used: &str) -> String {
 
 /// Returns the other name of a project directory's volume, if services mount only that one.
 fn mounted_instead(volumes: &[Volume], name: &str) -> Option<String> {
-    let (own, other) = if name.contains("__copy.") { ("__copy.", "__data.") } else { ("__data.", "__copy.") };
-    let other = name.replacen(own, other, 1);
+    let other = other_volume_name(name);
     let is_mounted = |name: &str| !steps::services_of(volumes, name).is_empty();
     (is_mounted(&other) && !is_mounted(name)).then_some(other)
 }
