@@ -72,7 +72,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         check_dump(&backups, lost, &snapshot)?;
         check_last_is_listed(&backups, &row, &store, &snapshot)?;
         check_empty_start(lost, &volumes, force)?;
-        check_wants_task(context, lost, service.as_deref().unwrap_or_default()).await?;
+        check_wants_task(context, lost, service.as_deref().unwrap_or(&known.dump_service)).await?;
         start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
     }
     let request = RestoreVolumeRequest {
