@@ -130,3 +130,19 @@ def test_the_first_backup_of_recovered_managers_deletes_none(cluster: Cluster, d
     for kept in (3, 1):
         cluster.goatctl("volume", "backup", "data", "--monitor", "0")
         assert len(cluster.read("volume", "backups", "data")) == kept
+
+
+@pytest.mark.full
+def test_recovered_managers_wait_for_a_machine_that_has_replaced_one_of_their_snapshot(cluster: Cluster, directory: Path) -> None:
+    target = next(worker for worker in WORKERS if worker != cluster.node_of("data"))
+    # Its lease keeps the name of the node taken until the end of the recovery.
+    cluster.create_container_service("cache", ":", "--on-disconnect", "stop", "--constraint", f"node.name=={target}")
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.testcluster("stop", target)
+    cluster.goatctl("node", "rm", target, "--force")
+    shutil.rmtree(cluster.directory / target)
+    cluster.testcluster("join", target)
+    cluster.wait_until_ready()
+    move_and_write(cluster)
+    recover(cluster, directory / "snapshot")
+    assert rows(cluster) == "new"
