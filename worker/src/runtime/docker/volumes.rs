@@ -32,6 +32,8 @@ const PATHS: &str = "io.goat.paths";
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 /// The same after a failure, and while a container of another node holds a volume.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+const RELEASE_POLL: Duration = Duration::from_millis(100);
 /// Minimum time between two listings.
 const LIST_PAUSE: Duration = Duration::from_millis(500);
 /// Time between two checks of an empty path. Its first data is not protected until it is reported.
@@ -352,12 +354,23 @@ pub(super) async fn remove_ended_users(runtime: &DockerRuntime, name: &str) -> R
     Ok(())
 }
 
+/// A container whose removal is in progress holds its volumes for a moment, even after Docker has ceased to list it.
 pub(super) async fn remove(runtime: &DockerRuntime, name: &str) -> Result<(), Error> {
-    match with_timeout(timeouts::REMOVE, runtime.client()?.remove_volume(name, None::<query::RemoveVolumeOptions>))
-        .await
-    {
-        Err(error) if !error.is_not_found() => Err(into_exec_error(error)),
-        _ => Ok(()),
+    let client = runtime.client()?;
+    let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
+    loop {
+        let error = match with_timeout(timeouts::REMOVE, client.remove_volume(name, None::<query::RemoveVolumeOptions>))
+            .await
+        {
+            Err(error) if !error.is_not_found() => error,
+            _ => return Ok(()),
+        };
+        let may_be_released =
+            error.status() == Some(409) && containers_with(runtime, name, &["running", "paused"]).await?.is_empty();
+        if !may_be_released || tokio::time::Instant::now() >= deadline {
+            return Err(into_exec_error(error));
+        }
+        tokio::time::sleep(RELEASE_POLL).await;
     }
 }
 
