@@ -247,6 +247,11 @@ impl ServiceSpec {
             || (self.restart.condition == super::RestartCondition::No && !self.is_evidently_server())
     }
 
+    /// Like [`Self::runs_once`], with the services that are never restarted although they look like servers.
+    pub fn may_run_once(&self) -> bool {
+        self.runs_once() || self.restart.condition == super::RestartCondition::No
+    }
+
     pub fn is_marked_as_awaited(&self) -> bool {
         self.labels.contains_key(super::docker_names::AWAITED_LABEL)
     }

@@ -16,8 +16,7 @@ use crate::model::transfer::{
 use crate::model::validate::transfers::validate_volume_name;
 use crate::model::volume::{self, may_be_named};
 use crate::model::{
-    Availability, Cause, Mount, Node, NodeId, NodeState, RestartCondition, ServiceSpec, Task, TaskState, TransferId,
-    Volume, text,
+    Availability, Cause, Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, TransferId, Volume, text,
 };
 use crate::scheduler::{RecentFailures, Scheduler};
 use crate::state::{Service, State};
@@ -322,7 +321,7 @@ fn disturbed_specs<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Ite
 fn one_off_service<'a>(state: &'a State, row: &'a Transfer) -> Option<&'a ServiceSpec> {
     let is_one_off = |(task, spec): &(&Task, &ServiceSpec)| {
         let is_awaited = spec.is_marked_as_awaited();
-        if (spec.restart.condition != RestartCondition::No && !is_awaited) || spec.job.is_some() || !task.is_wanted() {
+        if !spec.may_run_once() || spec.job.is_some() || !task.is_wanted() {
             return false;
         }
         // A server may have this policy, too. It is checked, has a port, or has run for long.

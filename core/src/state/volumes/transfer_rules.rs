@@ -6,8 +6,7 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{empty_start_text, shrunk_text};
 use crate::model::transfer::{BackupReference, MAX_ACTIVE_TRANSFERS, Transfer, TransferKind, TransferWork};
 use crate::model::{
-    Driver, LifeId, Mount, NodeId, NodeState, RestartCondition, ServiceId, Task, TaskState, TransferId, Volume, text,
-    volume,
+    Driver, LifeId, Mount, NodeId, NodeState, ServiceId, Task, TaskState, TransferId, Volume, text, volume,
 };
 use crate::state::command::Refusal;
 use crate::state::volumes::{is_bound_to, writes};
@@ -74,7 +73,7 @@ impl State {
     fn waits_for_load(&self, task: &Task, row: &Transfer) -> bool {
         row.is_loading()
             && self.format() >= LIVES_FORMAT
-            && self.spec_of(task).is_some_and(|spec| spec.runs_once() || spec.restart.condition == RestartCondition::No)
+            && self.spec_of(task).is_some_and(|spec| spec.may_run_once())
             && self.tasks_loading(row).any(|other| other.service != task.service)
     }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::file::RETURN_LABEL;
 use goat_core::model::text::list;
-use goat_core::model::{FailureAction, RestartCondition, ServiceId, ServiceSpec};
+use goat_core::model::{FailureAction, ServiceId, ServiceSpec};
 use goat_core::scheduler::NO_NODE_FITS;
 use goat_core::service_restore::CurrentService;
 
@@ -89,13 +89,12 @@ fn prepares(service: &PlannedService, owner: &PlannedService) -> bool {
 /// Returns the signs that a service is the new name of `old`, the strongest first.
 fn likeness(new: &PlannedService, old: &CurrentService, removed: &[&CurrentService]) -> [bool; 5] {
     let Some(spec) = new.new_spec() else { return [false; 5] };
-    let ends = |spec: &ServiceSpec| spec.runs_once() || spec.restart.condition == RestartCondition::No;
     let is_like_another = removed
         .iter()
         .any(|other| other.id != old.id && (runs_the_same(new, other) || shares_address(spec, &other.spec)));
     [
         shares_address(spec, &old.spec),
-        ends(spec) == ends(&old.spec),
+        spec.may_run_once() == old.spec.may_run_once(),
         has_same_program(spec, &old.spec),
         spec.command == old.spec.command && spec.args == old.spec.args,
         !is_like_another,

@@ -136,10 +136,7 @@ pub(super) fn has_only_other_copies(saved: &[&Volume], present: &[v1::Volume]) -
 fn runs_once(spec: &ServiceSpec) -> bool {
     match &spec.job {
         Some(job) => job.schedule.is_none(),
-        None => {
-            (spec.runs_once() || spec.restart.condition == RestartCondition::No)
-                && spec.mode != Mode::Replicated { replicas: 0 }
-        }
+        None => spec.may_run_once() && spec.mode != Mode::Replicated { replicas: 0 },
     }
 }
 
