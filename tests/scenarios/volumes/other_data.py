@@ -300,6 +300,8 @@ def test_a_second_volume_of_compose_displaces_no_backup_of_the_first(cluster: Cl
     create_with_docker(cluster, "data", "trial")
     project.apply()
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
+    cluster.goatctl(*backup(directory / "other-store", "--schedule", "0 3 29 2 *"))
+    expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     assert restic(directory / "store", "dump", "latest", "_data/db") == "production"
 
 

@@ -42,7 +42,8 @@ impl State {
     pub fn awaits_restore(&self, row: &VolumeBackups) -> bool {
         let (Some(saved), Ok(copy)) = (row.life_in_any_store(), self.only_copy(&row.volume)) else { return false };
         // All volumes that other programs have created have the same life.
-        let is_given_up = row.saved_copy.is_some_and(|saved| saved.at_ms < row.given_up_at_ms);
+        let saved_copy = row.saved_copy.or_else(|| row.former_store.as_ref()?.saved_copy);
+        let is_given_up = saved_copy.is_some_and(|saved| saved.at_ms < row.given_up_at_ms);
         let is_substitute = saved == LifeId::ADOPTED && is_given_up && copy.created_at_ms >= row.given_up_at_ms;
         self.format() >= LIVES_FORMAT && (saved != copy.life() || is_substitute)
     }
