@@ -82,9 +82,12 @@ fn reason_to_keep(job: &Job<'_>, order: &BackupOrder, snapshots: &[Snapshot]) ->
         return Some("a restore reads the store");
     }
     let cluster = job.machine.cluster();
-    let since_known = order.known_until_ms.saturating_add(1)..order.started_at_ms;
-    let is_unknown =
-        |it: &Snapshot| !it.is_of(job.id) && since_known.contains(&it.at_ms()) && it.stored().cluster == cluster;
+    let is_unknown = |it: &Snapshot| {
+        let stored = it.stored();
+        let has_own_time = order.last_backup_at_ms > 0 && !stored.has_other_command;
+        let known_ms = if has_own_time { order.last_backup_at_ms } else { order.known_until_ms };
+        !it.is_of(job.id) && stored.cluster == cluster && known_ms < it.at_ms() && it.at_ms() < order.started_at_ms
+    };
     (order.known_until_ms > 0 && snapshots.iter().any(is_unknown)).then_some(
         "the managers do not know some of them; if the managers were recovered, check the --keep options now",
     )

@@ -62,3 +62,23 @@ fn a_backup_that_the_index_lacks_fails() {
     let error = error_of(&node, last_phase(&node, 1));
     assert!(error.contains("the store has lost a part of its index"), "{error}");
 }
+
+#[test]
+fn a_restore_does_not_make_the_backups_before_it_known() {
+    for (last_backup_at_ms, is_deleted) in [(10, false), (20, true)] {
+        let node = Node::new();
+        let time = "2020-01-01T00:00:00Z";
+        let list = json!([
+            { "id": "first", "time": time, "tags": ["bytes=1", "at=20"] },
+            { "id": "new", "time": time, "tags": ["bytes=1", "at=40", format!("transfer={ID}")] },
+        ]);
+        fs::write(node.dir.path().join("list"), list.to_string()).expect("written");
+        let mut order = last_phase(&node, 1);
+        let Some(Work::Backup(backup)) = &mut order.work else { panic!("it is a backup") };
+        backup.last_backup_at_ms = last_backup_at_ms;
+        backup.known_until_ms = 30;
+        backup.started_at_ms = 40;
+        assert_eq!(error_of(&node, order), "");
+        assert_eq!(node.dir.path().join("forgotten").exists(), is_deleted);
+    }
+}

@@ -137,11 +137,6 @@ fn directory_backup(state: &State, volume: &str) -> Option<v1::DirectoryBackup> 
     Some(v1::DirectoryBackup { volume: volume.into(), directory: known.settings.store.place(), snapshot })
 }
 
-/// In its last phase, the row of the volume's backups has this one already.
-fn known_until_ms(row: &Transfer, known: Option<&VolumeBackups>) -> u64 {
-    row.earlier_backups.as_deref().or(known).and_then(|known| known.saved_copy).map_or(0, |saved| saved.at_ms)
-}
-
 fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
     known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect()
 }
@@ -233,6 +228,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             let has_other_command = known.is_some_and(|known| known.settings.keeps_other_dump(&settings.method));
             let settings = v1::BackupSettings::from(*settings.clone());
             order.command.clone_from(&settings.dump_command);
+            // In its last phase, the row of the volume's backups has this one already.
+            let earlier = row.earlier_backups.as_deref().or(known);
             Work::Backup(v1::BackupOrder {
                 environment,
                 settings: Some(settings),
@@ -245,7 +242,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
                 has_other_command,
                 failed_transfers: failed_transfers(known),
                 expected_lives: expected_lives(&state, row),
-                known_until_ms: known_until_ms(row, known),
+                known_until_ms: earlier.and_then(|it| it.saved_copy).map_or(0, |saved| saved.at_ms),
+                last_backup_at_ms: earlier.and_then(|it| it.last.as_ref()).map_or(0, |last| last.at_ms),
             })
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
