@@ -21,7 +21,7 @@ use crate::model::backup::VolumeBackups;
 use crate::model::id::mix;
 use crate::model::volume::RequiredData;
 use crate::model::{
-    Availability, LifeId, Mount, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
+    Availability, LifeId, Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
 };
 
 /// Maximum number of nodes that are examined for the data of one path.
@@ -74,18 +74,36 @@ impl Volumes {
         if left.is_empty() {
             return volume::path_mounts(spec)
                 .flat_map(|mount| self.inherited_paths(state, task, spec, mount))
+                .map(|(_, row)| row.node)
                 .collect();
         }
         newest_copy.into_iter().chain(left).collect()
     }
 
-    /// Returns the nodes on which a path has data of a removed service, as before a rename, or of the owner of this step.
-    fn inherited_paths(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Vec<NodeId> {
+    /// Returns the copies of a path with data of a removed service, as before a rename, or of the owner of this step, with its name.
+    fn inherited_paths(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Vec<(&str, &Volume)> {
         let prefix = volume::path_record(&volume::name_of(mount, spec, task, None), "");
         let rows = self.0.range((prefix.clone(), NodeId::from_bits(0))..).map(|(_, row)| row);
-        let records = rows.map_while(|row| Some((row.name.strip_prefix(&prefix)?, row.node))).take(MAX_PATH_COPIES);
+        let records = rows.map_while(|row| Some((row.name.strip_prefix(&prefix)?, row))).take(MAX_PATH_COPIES);
         let is_passed_on = |service: &Service| service.removed || service.spec.placement.after.contains(&spec.name);
-        records.filter(|(name, _)| state.service_by_name(name).is_none_or(is_passed_on)).map(|(_, node)| node).collect()
+        records.filter(|(name, _)| state.service_by_name(name).is_none_or(is_passed_on)).collect()
+    }
+
+    /// Returns the copy of a path that a task would inherit within its stack, if its node were not away or drained.
+    fn absent_inherited_path(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Option<&Volume> {
+        let prefix = format!("{}-", spec.stack()?);
+        let inherited = self.inherited_paths(state, task, spec, mount);
+        if !volume::has_one_writer(mount, spec) || inherited.iter().any(|(_, row)| Some(row.node) == task.node) {
+            return None;
+        }
+        let is_absent = |node: &Node| {
+            (node.state != NodeState::Ready || node.availability != Availability::Active)
+                && spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node))
+        };
+        let is_predecessor =
+            |name: &str| name.starts_with(&prefix) && state.service_by_name(name).is_none_or(|it| it.removed);
+        let mut of_stack = inherited.into_iter().filter(|(name, _)| is_predecessor(name)).map(|(_, row)| row);
+        of_stack.find(|row| state.node(row.node).is_some_and(is_absent))
     }
 
     /// Returns the nodes' copies of a path that no other replica is using.
@@ -231,7 +249,9 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
         if state.volumes.get(&volume::path_record(&source, &spec.name), node.id).is_some() {
             return None;
         }
-        let node_name = state.volumes.unused_paths(state, task, spec, mount).first()?.node_name.clone();
+        let own = state.volumes.unused_paths(state, task, spec, mount).first().copied();
+        let node_name =
+            own.or_else(|| state.volumes.absent_inherited_path(state, task, spec, mount))?.node_name.clone();
         Some(RequiredData { source, node_name, is_marked: false })
     });
     volumes.chain(paths).collect()

@@ -112,6 +112,28 @@ fn a_renamed_service_prefers_the_node_with_the_data_of_its_path() {
     assert_eq!(leader.nodes_of(renamed), home);
 }
 
+#[test]
+fn a_renamed_service_needs_the_data_of_its_path_while_that_node_is_away() {
+    let of_stack = |stack: &str, name: &str| {
+        let mut spec = ServiceSpec { name: format!("{stack}-{name}"), ..mounting("/srv/db", 1) };
+        spec.labels.insert(goat_core::model::docker_names::STACK_LABEL.into(), stack.into());
+        spec
+    };
+    for (stack, expected) in [("shop", vec!["/srv/db"]), ("wiki", vec![])] {
+        let mut leader = Leader::running(3, of_stack("shop", "db"));
+        let found = vec![FoundVolume { name: "/srv/db:shop-db".into(), ..Default::default() }];
+        leader.done(Action::ReportVolumes { node: *leader.nodes_of(DB).first().expect("it runs"), found });
+        lose_node(&mut leader);
+        leader.done(Action::RemoveService { id: DB });
+        leader.run_workers();
+        let renamed = leader.start(2, of_stack(stack, "postgres"));
+        let mut task = leader.state.tasks().find(|task| task.service == renamed).expect("it has a task").clone();
+        task.state = TaskState::Assigned;
+        let required = goat_core::state::required_data(&leader.state, &task);
+        assert_eq!(required.iter().map(|data| &data.source).collect::<Vec<_>>(), expected);
+    }
+}
+
 /// Returns a service with some tasks on the first of these nodes.
 fn busy_on(nodes: &BTreeSet<NodeId>) -> ServiceSpec {
     let mut busy = spec("busy", 3);
