@@ -325,3 +325,18 @@ def test_the_volumes_of_an_earlier_cluster_are_found_under_each_kind_of_name(clu
     project.apply()
     found = [cluster.goatctl("exec", f"shop-{task}", "cat", "/data/db") for task in ("web.1", "db.1", "db.2")]
     assert found == ["shop__copy.uploads", "own-1", "own-2"]
+
+
+@pytest.mark.full
+def test_a_dump_that_may_lack_rows_displaces_no_other(cluster: Cluster, project: Project, directory: Path) -> None:
+    store = directory / "store"
+    deploy(project, service("data:/data"), "whole")
+    rewriting = "sh -c 'cat /data/db; for table in /data/5/*; do rm -f $table; break; done' pg_dump"
+    words = backup(store, "--dump", rewriting, "--keep-last", "1")
+    cluster.goatctl(*words)
+    project.inside("db", "echo -n part >/data/db; mkdir /data/5; for table in 1 2 3 4; do echo rows >/data/5/$table; done")
+    cluster.goatctl(*words)
+    assert dumps(store) == ["whole", "part"]
+    project.inside("db", "echo -n again >/data/db")
+    cluster.goatctl(*words)
+    assert dumps(store) == ["again"]

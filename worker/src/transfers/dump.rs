@@ -4,7 +4,7 @@
 //! that prints a mark after the dump, which shows that nothing is missing.
 
 mod gzip;
-mod rewrites;
+pub(super) mod rewrites;
 
 use bytes::Bytes;
 use futures::TryStreamExt;

@@ -242,6 +242,10 @@ impl<'a> Job<'a> {
         self.doubtful_dumps.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    pub fn doubtful_dumps(&self) -> u32 {
+        self.doubtful_dumps.load(Ordering::Relaxed)
+    }
+
     fn change(&self, change: impl FnOnce(&mut TransferReport)) {
         self.reports.send_modify(|reports| change(reports.entry(self.id).or_default()));
     }

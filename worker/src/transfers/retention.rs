@@ -5,6 +5,7 @@ use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
 use tracing::debug;
 
+use super::dump::rewrites;
 use super::job::{Error, Job};
 use super::read_back;
 use super::restic::Restic;
@@ -80,6 +81,9 @@ pub(super) async fn run(
 fn reason_to_keep(job: &Job<'_>, order: &BackupOrder, snapshots: &[Snapshot]) -> Option<&'static str> {
     if order.is_store_read {
         return Some("a restore reads the store");
+    }
+    if rewrites::is_doubtful(job) && !order.is_confirmed {
+        return Some("this dump may lack rows; a backup with --confirm deletes them in any case");
     }
     let cluster = job.machine.cluster();
     let is_unknown = |it: &Snapshot| {

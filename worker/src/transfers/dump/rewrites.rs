@@ -54,6 +54,11 @@ impl TableFiles {
     }
 }
 
+/// Whether the dump that was saved may lack rows.
+pub(in crate::transfers) fn is_doubtful(job: &Job<'_>) -> bool {
+    job.doubtful_dumps() > MAX_REPETITIONS
+}
+
 fn filled_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     file_search::find(dir, |entry| {
