@@ -172,12 +172,19 @@ fn track_disk(dir: &Path, is_mounted: bool) -> bool {
     if !was_mounted && let Err(error) = atomic_file::replace(&mark, b"", Durability::Machine) {
         warn!(%error, "the disk of a volume could not be recorded on its node");
     }
-    // The new life is on Docker's disk.
-    if !is_mounted && let Err(error) = durable::remove(&mark) {
-        warn!(%error, "the record of a volume's former disk could not be deleted");
-    }
     // Files below a mount point are usually those from before the disk.
     is_empty || !is_mounted
+}
+
+/// Begins a life. Only then is a missing disk forgotten, so that the next task notices it again after a failed write.
+fn begin_life(dir: &Path, life: LifeId) -> Result<(), String> {
+    let record = LifeRecord { life, restored_by: None };
+    durable::write(&dir.with_file_name(LIFE_FILE), &record).map_err(|error| error.to_string())?;
+    let mark = dir.with_file_name(MOUNTED_FILE);
+    if mark.exists() && !mount_points::is_mount_point(dir) {
+        durable::remove(&mark).map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 /// Whether a directory has an entry or a file has content. `None` if the agent cannot see the path. A directory that the
@@ -273,9 +280,10 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
             let starts_empty = has_data(dir) == Some(false) && life_of(&volume).is_none();
             (is_substitute || starts_empty).then(|| dir.to_owned())
         };
-        if let Ok(Some(dir)) = tokio::task::spawn_blocking(dir_if_new).await
-            && let Err(error) = set_life(runtime, &dir, life, None).await
-        {
+        let begin = move || dir_if_new().map(|dir| begin_life(&dir, life));
+        let Ok(Some(begun)) = tokio::task::spawn_blocking(begin).await else { continue };
+        runtime.volumes.is_outdated.notify_one();
+        if let Err(error) = begun {
             warn!(volume = name, %error, "the life of a volume could not be recorded on its node");
         }
     }
@@ -334,12 +342,13 @@ mod tests {
         assert!(mount_points::is_mount_point(Path::new("/proc")) && !mount_points::is_mount_point(&dir));
         assert_eq!(
             [false, true, false, false].map(|is_mounted| track_disk(&dir, is_mounted)),
-            [false, true, true, false]
+            [false, true, true, true]
         );
+        begin_life(&dir, LifeId::ADOPTED).expect("recorded");
         std::fs::write(dir.join("db"), "rows").expect("written");
         assert_eq!(
             [false, true, false, false].map(|is_mounted| track_disk(&dir, is_mounted)),
-            [false, false, true, false]
+            [false, false, true, true]
         );
     }
 }
