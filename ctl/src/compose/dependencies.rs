@@ -65,11 +65,15 @@ pub fn check(services: &Field<'_>, read: &[StackService]) {
     }
 }
 
-/// Tells the managers which services are migrations, where their specs do not. A label replaces no task.
+/// Tells the managers which services are migrations, however long they run. A label replaces no task.
 pub fn mark_awaited(read: &mut [StackService]) {
     let awaited = read.iter().flat_map(|it| &it.dependencies).filter(|(_, on)| **on == DependencyCondition::Completed);
-    let names: Vec<String> = awaited.map(|(name, _)| name.clone()).collect();
-    for service in read.iter_mut().filter(|it| names.contains(&it.spec.name) && !it.spec.runs_once()) {
+    let mut names: Vec<String> = awaited.map(|(name, _)| name.clone()).collect();
+    // The managers know jobs and steps by their specs.
+    let is_step = |name: &String| read.iter().any(|owner| owner.spec.placement.after.contains(name));
+    let is_known = |it: &StackService| it.spec.job.is_some() || (it.spec.runs_once() && is_step(&it.spec.name));
+    names.retain(|name| !read.iter().any(|it| it.spec.name == *name && is_known(it)));
+    for service in read.iter_mut().filter(|it| names.contains(&it.spec.name)) {
         service.spec.labels.insert(AWAITED_LABEL.into(), "true".into());
     }
 }

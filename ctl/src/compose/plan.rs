@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use goat_core::model::docker_names::AWAITED_LABEL;
 use goat_core::model::{Mode, Port, ServiceId, ServiceSpec, Version};
 use goat_core::service_restore::CurrentService;
 use goat_core::spec_diff::{changed_fields, changes, merge};
@@ -163,12 +164,22 @@ fn effect_on(service: &StackService, now: Option<&CurrentService>) -> (Effect, S
     let before = ServiceSpec { on_disconnect: spec.on_disconnect.and(now.spec.on_disconnect), ..now.spec.clone() };
     let on_disconnect = spec.on_disconnect;
     spec.resolve_defaults(Some(&now.spec));
-    if changes(&now.spec, &spec).is_empty() {
+    if is_unchanged(&now.spec, &spec) {
         return (Effect::Unchanged, spec);
     }
     let described = describe_changes(&before, &ServiceSpec { on_disconnect, ..spec.clone() });
     // Lists keep their order, since another one would replace the tasks.
     (Effect::Updated(described), merge(&now.spec, &now.spec, &spec).unwrap_or(spec))
+}
+
+/// An evident migration gets or loses its label only with another change, so that a file of an earlier release changes nothing.
+fn is_unchanged(now: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let unmarked = |spec: &ServiceSpec| {
+        let mut spec = spec.clone();
+        spec.labels.remove(AWAITED_LABEL);
+        spec
+    };
+    now.runs_once() == spec.runs_once() && changes(&unmarked(now), &unmarked(spec)).is_empty()
 }
 
 /// Describes what differs. Values of variables are not shown, since they may be secret.

@@ -274,3 +274,15 @@ fn annotations_and_the_order_of_mounts_stay_as_they_are() {
     assert_eq!(scaled.annotations, now[0].spec.annotations);
     assert_eq!(scaled.mounts, now[0].spec.mounts);
 }
+
+#[test]
+fn a_migration_is_marked_without_a_change_of_its_own() {
+    let file = "services:\n  a: {image: a:1}\n  b:\n    image: b:1\n    depends_on: {a: {condition: service_completed_successfully}}\n";
+    let (stack, _) = loaded(file);
+    assert!(stack.services[0].spec.is_marked_as_awaited());
+    let mut now = current(&stack);
+    now[0].spec.labels.retain(|key, _| key == STACK_LABEL);
+    assert_eq!(planned(&stack, &now, false)[0].effect, Effect::Unchanged);
+    now[0].spec.image = "a:0".into();
+    assert!(planned(&stack, &now, false)[0].new_spec().is_some_and(|spec| spec.is_marked_as_awaited()));
+}
