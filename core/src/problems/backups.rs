@@ -63,8 +63,8 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     let latest = state.volumes().latest_spares(volume);
     let newer = state.copies_newer_than_backup(volume, None).find(|spare| latest.contains(spare)).map(|spare| {
         format!(
-            "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`",
-            spare.node_name, copy.node_name
+            "; but the earlier copy on {} may be newer, and tasks start with it after `goatctl volume rm {volume} --node {} --forget`{}",
+            spare.node_name, copy.node_name, super::copies::activation(state, spare)
         )
     });
     let store = &row.settings.store;

@@ -1,6 +1,6 @@
 //! Warnings about copies of volumes that tasks do not use, and whose data may be the only or the newest one, for `goatctl status`.
 
-use crate::model::{NodeState, Volume};
+use crate::model::{Availability, NodeState, Volume};
 use crate::state::State;
 
 /// Copies that are shown one by one.
@@ -43,11 +43,19 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
     if state.node(used.node).is_none_or(|node| node.state == NodeState::Down) {
         // The warning about a backup compares it with this copy.
         let has_backup = state.backups_of(name).is_some_and(|row| row.last.is_some());
-        return (!has_backup && state.volumes().latest_spares(name).contains(&spare)).then(|| {
-            format!(
+        if !has_backup && state.volumes().latest_spares(name).contains(&spare) {
+            return Some(format!(
                 "the volume {name} is on the lost node {0}, and has no backup; if that machine is off and will not return, \
-                 `goatctl volume rm {name} --node {0} --forget` gives tasks the earlier copy on {on}",
-                used.node_name
+                 `goatctl volume rm {name} --node {0} --forget` gives tasks the earlier copy on {on}{1}",
+                used.node_name,
+                activation(state, spare)
+            ));
+        }
+        // It may be all that is left, so this does not offer to delete it.
+        return spare.is_diverged.then(|| {
+            format!(
+                "{on} has an unused copy of {name}, whose node is lost; save it with `goatctl volume export {name} {name}-{on}.tar \
+                 --node {on}`"
             )
         });
     }
@@ -58,4 +66,12 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
             if spare.is_spare { "" } else { " while no task reads it there" }
         )
     })
+}
+
+/// Returns the further step without which the node of a copy gets no task, as the end of a sentence.
+pub(super) fn activation(state: &State, copy: &Volume) -> String {
+    match state.node(copy.node).filter(|node| node.availability != Availability::Active) {
+        Some(node) => format!(", once you have run `goatctl node activate {}`", node.name),
+        None => String::new(),
+    }
 }

@@ -3,7 +3,7 @@
 use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::{TransferPhase, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{Constraint, Mode, NodeId, ServiceSpec, Version};
+use goat_core::model::{Availability, Constraint, Mode, NodeId, ServiceSpec, Version};
 use goat_core::problems::copies::copy_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::restore_target;
@@ -195,6 +195,25 @@ fn a_copy_stays_set_aside_while_a_global_service_reads_it() {
     start_global_reader(&mut leader);
     assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_diverged));
     assert!(copy_warnings(&leader.state).concat().starts_with("w1 has an unused copy of data"));
+}
+
+#[test]
+fn status_names_a_copy_that_was_set_aside_after_the_loss_of_the_one_in_use() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(TARGET, true));
+    finish(&mut leader);
+    let settings = leader.state.backups_of("data").expect("it has a schedule").settings.clone();
+    super::targets::complete(&mut leader, "data", TransferWork::Backup(settings.into()), 0);
+    lose(&mut leader, TARGET);
+    assert!(copy_warnings(&leader.state).concat().ends_with("`goatctl volume export data data-w1.tar --node w1`"));
+}
+
+#[test]
+fn the_way_back_to_an_earlier_copy_activates_its_node() {
+    let mut leader = moved();
+    leader.done(Action::SetAvailability { node: SOURCE, availability: Availability::Drain });
+    lose(&mut leader, TARGET);
+    assert!(copy_warnings(&leader.state).concat().ends_with("`goatctl node activate w1`"));
 }
 
 #[test]

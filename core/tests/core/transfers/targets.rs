@@ -200,7 +200,7 @@ fn moved(spec: ServiceSpec) -> Leader {
 }
 
 /// Runs a transfer on the second node. `earlier_bytes` above 0 makes a backup small.
-fn complete(leader: &mut Leader, name: &str, work: TransferWork, earlier_bytes: u64) {
+pub fn complete(leader: &mut Leader, name: &str, work: TransferWork, earlier_bytes: u64) {
     let id = TransferId::from_bits(if matches!(work, TransferWork::Backup(_)) { 8 } else { 9 });
     leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![name.into()], TARGET, work)));
     for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
