@@ -72,7 +72,11 @@ class Browser:
 
     def wait_until_loaded(self) -> None:
         is_loaded = "document.documentElement.dataset.live && !!window.user && !document.querySelector('.loading')"
-        wait_until("the page is live", lambda: self.evaluate(is_loaded))
+        try:
+            wait_until("the page is live", lambda: self.evaluate(is_loaded))
+        except AssertionError as error:
+            state = self.evaluate("[location.href, document.visibilityState, document.documentElement.dataset.live]")
+            raise AssertionError(f"{error}: {state}, console {self.console_errors()}, in: {self.text('body')}") from error
 
     def texts(self, selector: str) -> list[str]:
         return list(self.evaluate("[...document.querySelectorAll(arguments[0])].map(it => it.innerText)", selector))
@@ -134,9 +138,12 @@ class Browser:
     def offered_actions(self) -> set[str]:
         return set(self.evaluate("[...document.querySelectorAll('[data-verb]')].map(it => it.dataset.verb)"))
 
+    def console_errors(self) -> list[str]:
+        return [entry["message"] for entry in self.send("/se/log", {"type": "browser"})]
+
     def check_console(self) -> None:
         """Fails if there was an error or a warning since the last call."""
-        errors = [entry["message"] for entry in self.send("/se/log", {"type": "browser"})]
+        errors = self.console_errors()
         assert not errors, errors
 
     def save_picture(self, path: Path) -> None:
