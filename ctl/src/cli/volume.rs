@@ -31,7 +31,7 @@ pub enum VolumeCommand {
         /// Name or ID of its node; required if several nodes have the volume
         #[arg(long)]
         node: Option<String>,
-        /// Only delete the record, as for a lost node: tasks that wait for the volume start with an empty one
+        /// Only delete the record, as for a lost node: tasks that wait for the volume get an earlier copy, or start empty
         #[arg(long)]
         forget: bool,
         /// Delete an earlier copy although the one in use may be lost

@@ -5,6 +5,7 @@ pub mod export;
 mod gzip;
 pub mod import;
 pub mod last_copy;
+mod missing_task;
 mod nested;
 pub mod restore;
 mod set_aside;

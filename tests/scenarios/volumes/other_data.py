@@ -340,3 +340,15 @@ def test_a_dump_that_may_lack_rows_displaces_no_other(cluster: Cluster, project:
     project.inside("db", "echo -n again >/data/db")
     cluster.goatctl(*words)
     assert dumps(store) == ["again"]
+
+
+@pytest.mark.full
+def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
+    project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    cluster.goatctl(*backup(directory / "store", *DUMP))
+    cluster.goatctl("service", "scale", "shop-trial", 0)
+    refusal = cluster.refusal("volume", "restore", "data", "--as", "new", "--force", "--load", "cat")
+    expect(refusal, "volume import new")
+    assert "import data" not in refusal and "rm data" not in refusal

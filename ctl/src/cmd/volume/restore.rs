@@ -11,7 +11,7 @@ use goat_proto::v1::{
 
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{nested, set_aside, steps};
+use super::{missing_task, nested, set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Client, Control, TransfersClient, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
@@ -86,10 +86,10 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         new_volume: new_name.unwrap_or_default(),
         volume: name.clone(),
     };
-    let server = loading_service(&request, &volumes).unwrap_or("SERVICE").to_owned();
+    let ways_to_a_task = missing_task::hint(target_of(&request), &volumes);
     let started = start(context, request, &volumes).await?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
-        true => failure.with_hint(ways_to_a_task(&name, &server)),
+        true => failure.with_hint(ways_to_a_task),
         false if has_target && failure.message.contains(IS_DUMP) => {
             failure.with_hint("omit --to: a dump is loaded where its task runs")
         }
@@ -97,25 +97,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     })
 }
 
-/// Returns the hint for a load that has found no task.
-fn ways_to_a_task(name: &str, server: &str) -> String {
-    format!(
-        "if the service was scaled down, scale it up until a task mounts {name}; \
-         if it was removed, apply its stack again; \
-         if its health check needs the data, run `goatctl service update {server} --no-health` before the restore, and \
-         `goatctl service rollback {server}` after it; \
-         if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
-         goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
-         goatctl service scale {server} 1`; if the volume is gone, run `goatctl volume rm {name} --forget`; then repeat this command"
-    )
-}
-
-/// Returns the service that loads a dump into its own volume, if only one mounts that.
-fn loading_service<'a>(request: &RestoreVolumeRequest, volumes: &'a [Volume]) -> Option<&'a str> {
-    match steps::services_of(volumes, &request.volume) {
-        [only] if request.new_volume.is_empty() => Some(only.as_str()),
-        _ => None,
-    }
+/// Returns the volume that gets the data.
+fn target_of(request: &RestoreVolumeRequest) -> &String {
+    if request.new_volume.is_empty() { &request.volume } else { &request.new_volume }
 }
 
 async fn start(
@@ -124,7 +108,7 @@ async fn start(
     volumes: &[Volume],
 ) -> Result<Transfer, Failure> {
     if request.force && request.load_command.is_empty() {
-        let replaced = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
+        let replaced = target_of(&request);
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
         set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
@@ -138,7 +122,7 @@ async fn start(
 
 /// Refuses to restore a volume that the cluster does not know while a node has it. The managers may choose another node.
 async fn check_no_node_has(client: &Client, request: &RestoreVolumeRequest, volumes: &[Volume]) -> Result<(), Failure> {
-    let name = if request.new_volume.is_empty() { &request.volume } else { &request.new_volume };
+    let name = target_of(request);
     let is_decided = request.force || !request.node.is_empty() || !request.load_command.is_empty();
     if is_decided || volumes.iter().any(|copy| copy.name == *name) {
         return Ok(());
@@ -311,7 +295,7 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
             let first = first.concat();
             format!(
                 "that copy may have data that the dump lacks: `{first}goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
-                 or save it with `goatctl volume export {name} {name}.tar --node {on}`, and delete it with {removal}"
+                 or save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`, and delete it with {removal}"
             )
         };
         return Err(Failure::failed(format!("{on} has an earlier copy of {name}, so no task would start empty"))
@@ -542,15 +526,6 @@ mod tests {
         assert!(keeps("pg_restore -d app --clean"));
         assert!(keeps("pg_restore -cd app") && !keeps("pg_restore --clean -C") && !keeps("sh -c pg_restore"));
         assert!(!keeps("pg_restore -d postgres --clean --create") && !keeps("mysql app"));
-    }
-
-    #[test]
-    fn a_hint_names_the_only_service_of_the_loaded_volume() {
-        let volumes = [Volume { name: "data".into(), services: vec!["db".into()], ..Volume::default() }];
-        let mut request = RestoreVolumeRequest { volume: "data".into(), ..Default::default() };
-        assert_eq!(loading_service(&request, &volumes), Some("db"));
-        request.new_volume = "rehearsal".into();
-        assert_eq!(loading_service(&request, &volumes), None);
     }
 
     #[test]

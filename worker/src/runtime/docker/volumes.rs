@@ -129,7 +129,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                 Some(_) => continue,
             };
             format!(
-                "the volume {source} existed on {node} and {fate}; restore it there, or start with an empty one: \
+                "the volume {source} existed on {node} and {fate}; restore it there, or start with an earlier copy, if any, or else empty: \
                  `goatctl volume rm --forget {source} --node {node}`"
             )
         };
