@@ -12,6 +12,7 @@ use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
 use twox_hash::XxHash3_128;
 
+use crate::scan::stamp;
 use crate::tree::{Tree, at, is_gone};
 
 pub const BLOCK_BYTES: u64 = 128 << 10;
@@ -169,5 +170,11 @@ pub fn send_range(
     for number in known.keys().copied().filter(|number| !present.contains_key(number)) {
         send(Some(Part::Block(FileBlock { number, extents: Vec::new() })))?;
     }
-    send(Some(Part::End(RangeEnd { digest: digest(present.iter()).into(), size_bytes: file.metadata()?.len() })))
+    let stat = fs::fstat(&file)?;
+    let end = RangeEnd {
+        digest: digest(present.iter()).into(),
+        size_bytes: stat.st_size.unsigned_abs(),
+        stamp: stamp(&stat),
+    };
+    send(Some(Part::End(end)))
 }

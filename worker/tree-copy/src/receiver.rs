@@ -300,6 +300,10 @@ impl Pass<'_> {
             }
             entry.stamp = 0;
         }
+        // The path may have led to another file. The renaming of a directory changes no stamp below it.
+        if end.stamp != entry.stamp && end.stamp != 0 {
+            entry.stamp = 0;
+        }
         let is_last_range = range.end == u64::MAX;
         if !is_last_range {
             self.file = Some((file, unflushed));

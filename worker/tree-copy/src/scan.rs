@@ -108,7 +108,7 @@ impl Scanner {
             FileType::RegularFile => {
                 entry.size_bytes = stat.st_size as u64;
                 entry.allocated_bytes = (stat.st_blocks as u64).saturating_mul(512);
-                entry.stamp = self.stamp(&stat);
+                entry.stamp = if (stat.st_ctime as i64) < self.stable_before_s { stamp(&stat) } else { 0 };
             }
             FileType::Symlink => entry.link_target = fs::readlinkat(dir, name, Vec::new())?.into_bytes().into(),
             FileType::BlockDevice | FileType::CharacterDevice => entry.device = stat.st_rdev as u64,
@@ -126,13 +126,13 @@ impl Scanner {
             ..entry
         })
     }
+}
 
-    #[allow(clippy::unnecessary_cast, reason = "the types of `Stat` depend on the architecture")]
-    fn stamp(&self, stat: &Stat) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec).hash(&mut hasher);
-        if (stat.st_ctime as i64) < self.stable_before_s { hasher.finish() | 1 } else { 0 }
-    }
+/// Never 0.
+pub(crate) fn stamp(stat: &Stat) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (stat.st_ino, stat.st_size, stat.st_ctime, stat.st_ctime_nsec).hash(&mut hasher);
+    hasher.finish() | 1
 }
 
 /// Returns the names of an entry's extended attributes, sorted.

@@ -195,3 +195,16 @@ fn no_peer_reads_or_writes_outside_of_the_tree() {
     }
     assert_eq!(trees.change("cd ../outside; ls; cat file; stat -c %h file"), "file\nsecret\n1\n");
 }
+
+#[test]
+fn a_file_that_was_read_in_place_of_another_is_compared_again() {
+    const EXCHANGE: &str = "mv live third; mv old live; mv third old";
+    let mut trees = Trees::new("mkdir live old; echo 200 >live/balance; echo 100 >old/balance");
+    // These have stamps, however young the files are.
+    let entries = trees.entries(Writers::Stopped);
+    trees.change(EXCHANGE);
+    trees.pass_with(entries, Writers::Running, |_| {}).expect("the pass succeeds");
+    trees.change(EXCHANGE);
+    trees.pass(Writers::Stopped);
+    trees.assert_equal();
+}

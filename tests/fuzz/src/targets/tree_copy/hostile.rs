@@ -58,7 +58,7 @@ pub(super) fn pass(sandbox: &Sandbox, receiver: &mut Receiver, script: &mut Scri
         }
         // An empty digest says that the file is gone. The other one is wrong.
         let digest = if script.one_in(8) { Bytes::from_static(&[1; 16]) } else { Bytes::new() };
-        pass.write(Part::End(RangeEnd { digest, size_bytes: script.pick(&NUMBERS) }))?;
+        pass.write(Part::End(RangeEnd { digest, size_bytes: script.pick(&NUMBERS), stamp: 1 }))?;
     }
     pass.finish()
 }
