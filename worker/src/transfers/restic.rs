@@ -46,6 +46,9 @@ pub(super) const DUMP_FILE: &str = "dump";
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// The first version that records the size of a backup.
 const SIZES_VERSION: (u32, u32) = (0, 17);
+pub(super) const KEEP_HOLES: &str = "--sparse";
+/// XFS lists an ACL under a second name. restic would delete that as unexpected, and the ACL with it.
+const KEEP_ACLS_OF_XFS: &str = "--exclude-xattr=trusted.SGI_ACL_*";
 /// Time without a list after which a second call asks whether the store answers. Each call derives the key for half a second.
 const PROBE_DELAY: Duration = Duration::from_secs(3);
 /// Time limit for opening a store. restic itself repeats its requests for a quarter of an hour.
@@ -337,17 +340,18 @@ impl<'a> Restic<'a> {
         self.run_locking(&["tag", "--add", &format!("{SIZE_TAG}{bytes}"), snapshot], LIST_TIMEOUT).await.map(drop)
     }
 
-    /// Whether restic restores holes.
-    pub async fn keeps_holes(&self) -> Result<bool, Error> {
-        Ok(self.run(&["restore", "--help"], OPEN_TIMEOUT).await?.contains("--sparse"))
+    /// Returns the options for a restore that this version has.
+    pub async fn restore_options(&self) -> Result<Vec<&'static str>, Error> {
+        let help = self.run(&["restore", "--help"], OPEN_TIMEOUT).await?;
+        let is_known = |option: &&str| option.split('=').next().is_some_and(|name| help.contains(name));
+        Ok([KEEP_HOLES, KEEP_ACLS_OF_XFS].into_iter().filter(is_known).collect())
     }
 
     /// Restores a backup into a directory, and reads the files again.
-    pub async fn restore(&self, snapshot: &str, dir: &Path, keeps_holes: bool) -> Result<(), Error> {
+    pub async fn restore(&self, snapshot: &str, dir: &Path, options: &[&str]) -> Result<(), Error> {
         let target = dir.to_string_lossy();
         let arguments = ["--no-lock", "restore", snapshot, "--verify", "--target", &target];
-        let holes = if keeps_holes { &["--sparse"][..] } else { &[] };
-        self.run(&[&arguments[..], holes].concat(), LONG_TIMEOUT).await.map(drop)
+        self.run(&[&arguments[..], options].concat(), LONG_TIMEOUT).await.map(drop)
     }
 
     /// Returns restic's report of a file that the store has lost. A backup relies on the index, and does not store that data again.

@@ -12,8 +12,8 @@ use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of, log_step};
-use super::restic::Restic;
 use super::restic::snapshot::{Snapshot, catalogue};
+use super::restic::{KEEP_HOLES, Restic};
 use super::staging::{self, Staged};
 use super::{file_search, inner_mounts, load, subpaths};
 
@@ -190,8 +190,8 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
         // The recorded size counts a file once for each of its hard links.
         _ => restic.size_of(&backup.id).await.map_err(damaged)?,
     };
-    let keeps_holes = restic.keeps_holes().await?;
-    staging::check_space(&tree, if keeps_holes { 0 } else { total_bytes })?;
+    let options = restic.restore_options().await?;
+    staging::check_space(&tree, if options.contains(&KEEP_HOLES) { 0 } else { total_bytes })?;
     let free_bytes = tree.free_bytes()?;
     let measure = async {
         loop {
@@ -206,7 +206,7 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
         }
     };
     tokio::select! {
-        restored = restic.restore(&backup.id, &root, keeps_holes) => restored.map_err(damaged)?,
+        restored = restic.restore(&backup.id, &root, &options) => restored.map_err(damaged)?,
         failed = measure => return failed,
     }
     job.set_bytes(total_bytes, total_bytes);

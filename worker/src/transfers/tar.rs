@@ -27,7 +27,8 @@ const END_BYTES: usize = 12 << 10;
 fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "tar", "--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
-    command.arg("--xattrs-exclude=security.selinux").args(action).current_dir(dir).env_remove("TAR_OPTIONS");
+    command.args(goat_tree_copy::LOCAL_ATTRIBUTES.map(|name| format!("--xattrs-exclude={name}")));
+    command.args(action).current_dir(dir).env_remove("TAR_OPTIONS");
     let child = command.stdin(input).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
     child.map_err(|error| Error::permanent(format!("tar cannot be started in {dir:?}: {error}")))
 }

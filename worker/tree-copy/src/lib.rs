@@ -20,5 +20,5 @@ mod tree;
 
 pub use blocks::{BLOCK_BYTES, send_range};
 pub use receiver::{Pass, Receiver};
-pub use scan::{MAX_ENTRIES, Writers, scan};
+pub use scan::{LOCAL_ATTRIBUTES, MAX_ENTRIES, Writers, scan};
 pub use tree::Tree;

@@ -12,7 +12,7 @@ use rustix::fs::{
 };
 
 use crate::blocks::{BLOCK_BYTES, BlockReader, Hashes, digest, pack};
-use crate::scan::{Writers, attribute_names, kind, scan};
+use crate::scan::{Writers, attribute_names, is_local, kind, scan};
 use crate::tree::{Location, Tree, at, path_below};
 
 /// Known blocks in one range. They take 24 KiB of a request.
@@ -130,7 +130,11 @@ impl Receiver {
     }
 
     /// Begins a pass with the sender's entries: removes those that the sender lacks, and creates the others, files without content.
-    pub fn prepare(&mut self, entries: Vec<TreeEntry>, writers: Writers) -> io::Result<Pass<'_>> {
+    pub fn prepare(&mut self, mut entries: Vec<TreeEntry>, writers: Writers) -> io::Result<Pass<'_>> {
+        // A sender of an earlier release lists some of them.
+        for entry in &mut entries {
+            entry.attributes.retain(|attribute| !is_local(&attribute.name));
+        }
         let wanted: Entries = entries.into_iter().map(|entry| (entry.path.to_vec(), entry)).collect();
         let has_root =
             wanted.get(&b""[..]).is_some_and(|root| kind(root) == FileType::Directory && root.same_as.is_empty());
@@ -358,7 +362,10 @@ fn set_metadata(tree: &Tree, entry: &TreeEntry) -> io::Result<()> {
         fs::lremovexattr(&path, &own[..])?;
     }
     for attribute in &entry.attributes {
-        fs::lsetxattr(&path, &attribute.name[..], &attribute.value, XattrFlags::empty())?;
+        fs::lsetxattr(&path, &attribute.name[..], &attribute.value, XattrFlags::empty()).map_err(|error| {
+            let text = format!("its attribute \"{}\" cannot be set: {error}", attribute.name.escape_ascii());
+            io::Error::new(error.kind(), text)
+        })?;
     }
     if kind(entry) != FileType::Symlink {
         fs::chmodat(&dir, name, Mode::from_raw_mode(entry.mode), AtFlags::empty())?;

@@ -25,8 +25,8 @@ pub const MAX_ENTRIES: usize = 2_000_000;
 const CLOCK_TICK: Duration = Duration::from_secs(2);
 /// The kernel's limit of an attribute's value, and of the list of names.
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
-/// Each machine labels files by its own policy.
-const SELINUX: &[u8] = b"security.selinux";
+/// Attributes that belong to a machine: each labels files by its own policy, and XFS lists each ACL under a second name.
+pub const LOCAL_ATTRIBUTES: [&str; 3] = ["security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT"];
 
 /// Whether programs may write a tree while it is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,6 +135,10 @@ pub(crate) fn stamp(stat: &Stat) -> u64 {
     hasher.finish() | 1
 }
 
+pub(crate) fn is_local(attribute: &[u8]) -> bool {
+    LOCAL_ATTRIBUTES.iter().any(|name| name.as_bytes() == attribute)
+}
+
 /// Returns the names of an entry's extended attributes, sorted.
 pub(crate) fn attribute_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let bytes = match fs::llistxattr_query(path) {
@@ -143,7 +147,7 @@ pub(crate) fn attribute_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     };
     let mut list = vec![0_u8; bytes.max(MAX_ATTRIBUTE_BYTES)];
     let bytes = fs::llistxattr(path, &mut list[..])?;
-    let names = list[..bytes].split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX);
+    let names = list[..bytes].split(|byte| *byte == 0).filter(|name| !name.is_empty() && !is_local(name));
     let mut names: Vec<Vec<u8>> = names.map(<[u8]>::to_vec).collect();
     names.sort();
     Ok(names)

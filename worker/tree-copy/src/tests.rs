@@ -208,3 +208,14 @@ fn a_file_that_was_read_in_place_of_another_is_compared_again() {
     trees.pass(Writers::Stopped);
     trees.assert_equal();
 }
+
+#[test]
+fn the_second_name_of_an_acl_on_xfs_is_not_copied() {
+    let mut trees = Trees::new("touch file");
+    let mut entries = trees.entries(Writers::Stopped);
+    entries[1]
+        .attributes
+        .push(goat_proto::v1::ExtendedAttribute { name: "trusted.SGI_ACL_FILE".into(), value: "acl".into() });
+    trees.pass_with(entries, Writers::Stopped, |_| {}).expect("the pass succeeds");
+    trees.assert_equal();
+}
