@@ -364,7 +364,9 @@ impl<W: Write> Packer<W> {
             self.versions.push((path.to_owned(), Version::Directory(names.clone())));
             for child in names {
                 let inner = path.join(&child);
-                self.add(&inner, &name.join(child), &inner.symlink_metadata().map_err(named(&inner))?)?;
+                // Only a long name would keep its `./`, and tar would then set the time of its directory too early.
+                let inner_name = name.strip_prefix(".").unwrap_or(name).join(child);
+                self.add(&inner, &inner_name, &inner.symlink_metadata().map_err(named(&inner))?)?;
             }
         } else if found.is_symlink() {
             let target = path.read_link().map_err(named(path))?;
