@@ -24,7 +24,8 @@ const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
 /// The end of the output that waits for its check.
 const HELD_BYTES: usize = FAILED_SQLITE_END.len() + END_MARK.len();
 /// The beginning of the output that is checked.
-const FIRST_BYTES: usize = 200;
+const FIRST_BYTES: usize = 8 << 10;
+const POSTGRES_MAGIC: &str = "PGDMP\x01";
 const MONGO_MAGIC: &[u8] = &[0x6d, 0xe2, 0x99, 0x81];
 
 /// Writes the dump to the spool, and completes that only if the dump is whole.
@@ -89,11 +90,20 @@ fn is_empty_mongo_archive(first: &[u8]) -> bool {
     header.get(u32::from_le_bytes(*length) as usize..).is_some_and(|rest| rest.starts_with(&[0xff; 4]))
 }
 
-/// redis-cli prints a rejection on its standard output, and ends with 0.
+/// Refuses a message in place of the dump, as redis-cli prints it with exit code 0, or before it.
 fn check_beginning(first: &[u8]) -> Result<(), Error> {
     let is_rejection = |line: &&str| is_redis_rejection(line) || line.starts_with("ERR ") || is_redis_unready(line);
-    match String::from_utf8_lossy(first).lines().next().filter(is_rejection) {
-        Some(line) => Err(Error::permanent(format!("the dump begins with a rejection by its server: {line}"))),
+    let text = String::from_utf8_lossy(first);
+    if let Some(line) = text.lines().next().filter(is_rejection) {
+        return Err(Error::permanent(format!("the dump begins with a rejection by its server: {line:.200}")));
+    }
+    // The header of an archive around it has zeros.
+    match text.split_once(POSTGRES_MAGIC).filter(|(before, _)| before.ends_with('\n') && !before.contains('\0')) {
+        Some((before, _)) => Err(Error::permanent(format!(
+            "the dump has text before the archive of pg_dump, so pg_restore could not read it; remove `2>&1`, and print messages \
+             with `>&2`: {:.200}",
+            before.trim_end()
+        ))),
         None => Ok(()),
     }
 }
@@ -167,6 +177,12 @@ mod tests {
         assert!(check_beginning(b"ERR wrong number of arguments for 'save' command").is_err());
         assert!(check_beginning(b"ERRAND,DATE").is_ok());
         assert!(check_beginning(b"REDIS0010\nNOAUTH Authentication required.").is_ok());
+    }
+
+    #[test]
+    fn a_message_spoils_an_archive_of_pg_dump() {
+        let is_sound = |before: &str| check_beginning(format!("{before}{POSTGRES_MAGIC}").as_bytes()).is_ok();
+        assert_eq!(["", "app.dump\0\0", "WARNING: collation version mismatch\n"].map(is_sound), [true, true, false]);
     }
 
     #[test]

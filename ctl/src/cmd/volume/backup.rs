@@ -247,8 +247,20 @@ fn omits_routines(command: &[String]) -> bool {
     (line.contains("mysqldump") || line.contains("mariadb-dump")) && !line.split(' ').any(names_them)
 }
 
+/// Whether a script sends messages to the standard output. After `>FILE`, they go into that file.
+fn mixes_in_messages(command: &[String]) -> bool {
+    let line = command.join(" ").replace("&&", ";");
+    let mut parts = line.split([';', '|', '\n']).filter_map(|part| part.split_once("2>&1"));
+    parts.any(|(before, _)| !before.contains(['>', '(', '`']))
+}
+
 pub fn warn_about_dump(name: &str, command: &[String]) {
     warn_about_operator(name, command);
+    if mixes_in_messages(command) && shell_operator(command).is_none() {
+        print_stderr(&format!(
+            "warning: the dump of {name} has `2>&1`, so a message may land in it and spoil it; remove that"
+        ));
+    }
     if omits_routines(command) {
         print_stderr(&format!(
             "warning: the dump of {name} lacks stored functions, procedures and events; add --routines and --events"
@@ -485,6 +497,12 @@ mod tests {
         assert!(matches!(risks("-c -t a --strict-names")[..], [risk] if risk.starts_with("with --clean")));
         assert!(matches!(risks("-a --table=a")[..], [risk] if risk.starts_with("without --strict-names")));
         assert!(risks("--clean").is_empty() && risks("-a --strict-names -t a -f b && psql -c c").is_empty());
+    }
+
+    #[test]
+    fn messages_must_not_land_in_a_dump() {
+        let mixes = |line: &str| mixes_in_messages(&[line.to_owned()]);
+        assert!(mixes("ping >/dev/null && pg_dump 2>&1 | gzip") && !mixes("ping >/dev/null 2>&1 && pg_dump"));
     }
 
     #[test]
