@@ -2,11 +2,13 @@
 
 /// The short options that take a value.
 const VALUE_OPTIONS: &str = "dfFhIjLnNpPStTU";
-const LONG_OPTIONS: [(&str, &str); 8] = [
+const LONG_OPTIONS: [(&str, &str); 10] = [
     ("c", "clean"),
     ("C", "create"),
     ("f", "file"),
     ("I", "index"),
+    ("l", "list"),
+    ("n", "schema"),
     ("P", "function"),
     ("s", "schema-only"),
     ("t", "table"),

@@ -123,7 +123,7 @@ async fn pass(
     errors.check_with(&mut output, "load", command.exit_code().await?)?;
     if has_only_printed(&command_line, &output.tail()) {
         return Err(Error::permanent(
-            "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f`",
+            "pg_restore has printed the dump instead of loading it; give it `-d DATABASE` in place of `-f` or `-l`",
         ));
     }
     if has_restored_no_document(&command_line, &(errors.tail() + &output.tail())) {
@@ -147,8 +147,10 @@ fn has_only_printed(command_line: &str, output: &str) -> bool {
     let may_have_client = command_line.contains("psql") || command_line.contains(['|', '&', ';', '\n']);
     let calls = pg_restore::calls(&[command_line.to_owned()]);
     // In a script with a similar name, `-f` may mean anything.
-    let has_file = calls.iter().any(|call| Path::new(&call.program).ends_with("pg_restore") && call.has("file"));
-    command_line.contains("pg_restore") && !may_have_client && (has_file || output.contains(END_OF_POSTGRES_DUMP))
+    let prints = calls
+        .iter()
+        .any(|call| Path::new(&call.program).ends_with("pg_restore") && (call.has("file") || call.has("list")));
+    command_line.contains("pg_restore") && !may_have_client && (prints || output.contains(END_OF_POSTGRES_DUMP))
 }
 
 /// Whether the summary of the command's only mongorestore counts nothing, and not since its collections are empty.
@@ -199,6 +201,7 @@ mod tests {
         let printed = "--\n-- PostgreSQL database dump complete\n--\n\ngoat-unread 0";
         assert!(has_only_printed("pg_restore --clean -f -", printed));
         assert!(!has_only_printed("sh -c pg_restore -f - | psql -a", printed));
+        assert!(has_only_printed("pg_restore -d app --list", "") && has_only_printed("pg_restore -l", ""));
         assert!(!has_only_printed("pg_restore -d app", "goat-unread 0"));
         for line in ["pg_restore -f /tmp/sql", "pg_restore -cf sql", "sh -c /usr/bin/pg_restore -c --file=sql"] {
             assert!(has_only_printed(line, ""), "{line}");

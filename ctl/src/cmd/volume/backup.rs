@@ -225,6 +225,14 @@ pub fn warn_about_load(name: &str, command: &[String]) {
             "warning: the load of {name} has `pg_restore -t` {risk}; see \"Load one table\" in docs/backups.md"
         ));
     }
+    if pg_restore::calls(command)
+        .iter()
+        .any(|call| call.has("schema") && !call.has("table") && !call.has("strict-names"))
+    {
+        print_stderr(&format!(
+            "warning: the load of {name} has `pg_restore -n` without --strict-names, so a schema that the dump lacks counts as loaded"
+        ));
+    }
     if only_writes_files(command) {
         print_stderr(&format!(
             "warning: the load of {name} only writes files while its task runs; a server such as Redis ignores them, and \
