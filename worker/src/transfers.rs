@@ -12,6 +12,7 @@ mod commands;
 mod dump;
 mod entrypoint;
 mod error;
+mod file_leases;
 mod file_search;
 mod first_fill;
 mod host_names;

@@ -18,7 +18,9 @@ use super::restic::process::{Process, is_full, is_locked, is_silent};
 use super::restic::snapshot::{Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
-use super::{dump, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, substitutes};
+use super::{
+    dump, file_leases, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, substitutes,
+};
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -124,6 +126,7 @@ fn command_checksum(settings: &BackupSettings) -> Option<u32> {
 async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     let saved = async {
         pauses::begin(job, name).await?;
+        check_has_no_leases(job, name).await?;
         sync_mapped_files(job, name).await?;
         save_files(job, restic, name, tags).await
     };
@@ -241,6 +244,17 @@ async fn check_store(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
         Err(error) => job.warn(&format!("the store could not be checked for lost files: {}", error.text)),
     }
     Ok(())
+}
+
+/// The tasks run before the next attempt, and can then give their leases up.
+async fn check_has_no_leases(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    let (_, dir) = job.machine.volume(name).await?;
+    if blocking(move || Ok(file_leases::recall(&dir)?)).await? == 0 {
+        return Ok(());
+    }
+    Err(Error::passing(format!(
+        "a task has leases on files of {name}, and cannot give them up while it is paused; use --stop"
+    )))
 }
 
 /// A write to a mapped page that is dirty already changes no time of its file, so that restic would not read the file again.
