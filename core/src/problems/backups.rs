@@ -69,6 +69,9 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     });
     let store = &row.settings.store;
     let doubt = store.is_directory().then(|| {
+        if let Some(other) = row.saved_copy.filter(|saved| saved.node != copy.node).and_then(|it| state.node(it.node)) {
+            return format!("; that backup is in the directory {:?} of {}", store.repository, other.name);
+        }
         format!(
             "; but that backup is in the directory {:?} of the same machine, unless a file server has it, so keep that disk until \
              `goatctl volume backups {volume}` lists it",

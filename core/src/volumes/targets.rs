@@ -121,7 +121,7 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
 fn own_data_text(Volume { name, node_name: on, .. }: &Volume, risk: &str) -> String {
     format!(
         "no node but {on} fits {name}, and its earlier copy {risk}; save that with \
-         `goatctl volume export {name} {name}.tar --node {on}`, or replace it with `--to {on} --force`"
+         `goatctl volume export {name} {name}-{on}.tar --node {on}`, or replace it with `--to {on} --force`"
     )
 }
 

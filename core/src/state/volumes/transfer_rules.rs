@@ -326,7 +326,7 @@ impl State {
             {
                 refuse(format!(
                     "{node_name} has an earlier copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
-                 export {name} {name}.tar --node {node_name}`, then replace it with `goatctl volume move {name} --to {node_name} --force`"
+                 export {name} {name}-{node_name}.tar --node {node_name}`, then replace it with `goatctl volume move {name} --to {node_name} --force`"
                 ))
             }
             Some(Volume { node_name, .. }) if !overwrites => refuse(format!(
