@@ -4,7 +4,7 @@
 //! that prints a mark after the dump, which shows that nothing is missing.
 
 mod gzip;
-pub(super) mod rewrites;
+mod rewrites;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -65,8 +65,10 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     check_beginning(&first)?;
     let end = Bytes::copy_from_slice(checked_end(&held, has_mark)?);
     decoder.add(end.clone()).await?;
-    let unpacked_first = check_unpacked(decoder)?;
-    if is_empty_mongo_archive(&unpacked_first.unwrap_or(first)) {
+    let first = check_unpacked(decoder)?.unwrap_or(first);
+    if text_before_archive(&String::from_utf8_lossy(&first)).is_some() {
+        job.doubt_dump("the dump has text before its archive, which pg_restore cannot read; print messages with `>&2`");
+    } else if is_empty_mongo_archive(&first) {
         job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
     } else {
         warn_of_tiny_dump(job, name, passed_bytes + end.len() as u64).await;
@@ -97,15 +99,21 @@ fn check_beginning(first: &[u8]) -> Result<(), Error> {
     if let Some(line) = text.lines().next().filter(is_rejection) {
         return Err(Error::permanent(format!("the dump begins with a rejection by its server: {line:.200}")));
     }
-    // The header of an archive around it has zeros.
-    match text.split_once(POSTGRES_MAGIC).filter(|(before, _)| before.ends_with('\n') && !before.contains('\0')) {
-        Some((before, _)) => Err(Error::permanent(format!(
+    // Other text may be a header that the load command reads.
+    match text_before_archive(&text).filter(|before| before.contains("pg_dump: ") || before.contains("WARNING: ")) {
+        Some(before) => Err(Error::permanent(format!(
             "the dump has text before the archive of pg_dump, so pg_restore could not read it; remove `2>&1`, and print messages \
              with `>&2`: {:.200}",
             before.trim_end()
         ))),
         None => Ok(()),
     }
+}
+
+/// Returns the lines before an archive of `pg_dump -Fc`. The header of another archive around it has zeros.
+fn text_before_archive(first: &str) -> Option<&str> {
+    let (before, _) = first.split_once(POSTGRES_MAGIC)?;
+    (before.ends_with('\n') && !before.contains('\0')).then_some(before)
 }
 
 /// Returns the end of the dump, without the mark.
@@ -183,6 +191,7 @@ mod tests {
     fn a_message_spoils_an_archive_of_pg_dump() {
         let is_sound = |before: &str| check_beginning(format!("{before}{POSTGRES_MAGIC}").as_bytes()).is_ok();
         assert_eq!(["", "app.dump\0\0", "WARNING: collation version mismatch\n"].map(is_sound), [true, true, false]);
+        assert!(is_sound("v1\n") && text_before_archive("v1\nPGDMP\x01") == Some("v1\n"));
     }
 
     #[test]

@@ -5,7 +5,6 @@ use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
 use tracing::debug;
 
-use super::dump::rewrites;
 use super::job::{Error, Job};
 use super::read_back;
 use super::restic::Restic;
@@ -82,8 +81,8 @@ fn reason_to_keep(job: &Job<'_>, order: &BackupOrder, snapshots: &[Snapshot]) ->
     if order.is_store_read {
         return Some("a restore reads the store");
     }
-    if rewrites::is_doubtful(job) && !order.is_confirmed {
-        return Some("this dump may lack rows; a backup with --confirm deletes them in any case");
+    if job.is_dump_doubted() && !order.is_confirmed {
+        return Some("this dump is doubtful; a backup with --confirm deletes them");
     }
     let cluster = job.machine.cluster();
     let is_unknown = |it: &Snapshot| {

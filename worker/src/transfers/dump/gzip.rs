@@ -7,7 +7,7 @@ use flate2::write::GzDecoder;
 
 use crate::transfers::job::{Error, blocking};
 
-/// The length of each end.
+/// The length of the last part.
 const KEPT_BYTES: usize = 200;
 /// The magic number and the only compression method of RFC 1952.
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
@@ -20,7 +20,7 @@ pub(super) struct Ends {
 
 impl Write for Ends {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.first.extend(data.iter().take(KEPT_BYTES - self.first.len()));
+        self.first.extend(data.iter().take(super::FIRST_BYTES - self.first.len()));
         self.last.extend_from_slice(data);
         self.last.drain(..self.last.len().saturating_sub(KEPT_BYTES));
         Ok(data.len())

@@ -49,14 +49,11 @@ impl TableFiles {
         if job.count_doubtful_dump() <= MAX_REPETITIONS {
             return Err(Error::passing(PROBLEM));
         }
-        job.warn(&format!("{PROBLEM}; that happened in each attempt; if a migration runs, repeat the backup after it"));
+        job.doubt_dump(&format!(
+            "{PROBLEM}; that happened in each attempt; if a migration runs, repeat the backup after it"
+        ));
         Ok(())
     }
-}
-
-/// Whether the dump that was saved may lack rows.
-pub(in crate::transfers) fn is_doubtful(job: &Job<'_>) -> bool {
-    job.doubtful_dumps() > MAX_REPETITIONS
 }
 
 fn filled_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
