@@ -390,7 +390,10 @@ fn with_life_after_return(state: &State, task: &Task, row: Volume) -> Volume {
 
 /// Deletes the row of a copy for a user. If tasks have used it, the time tells later whether it is older than a backup.
 pub(super) fn give_up(state: &mut State, rows: &mut Vec<RowChange>, name: &str, node: NodeId) {
-    let is_in_use = state.volumes.get(name, node).is_some_and(|copy| !copy.is_spare && !copy.is_untied);
+    // Without a tied copy, the data is with a global writer, or with one that allows empty volumes.
+    let has_tied_copy = state.volumes.copies(name.to_owned()).any(|copy| !copy.is_spare && !copy.is_untied);
+    let has_data = |copy: &Volume| if has_tied_copy { !copy.is_untied } else { !copy.is_only_read };
+    let is_in_use = state.volumes.get(name, node).is_some_and(|copy| !copy.is_spare && has_data(copy));
     if let Some(row) = state.backups_of(name).filter(|_| is_in_use && state.format() >= LIVES_FORMAT).cloned() {
         put_backups(state, rows, VolumeBackups { given_up_at_ms: state.clock_ms(), ..row });
     }

@@ -306,3 +306,18 @@ fn a_forgotten_copy_of_the_same_life_does_not_take_over_by_the_name_of_its_machi
         assert!(leader.state.volumes().get("data", node).is_some_and(|row| row.is_spare));
     }
 }
+
+#[test]
+fn the_returning_copy_of_an_untied_writer_is_set_aside() {
+    let mut spec = mounting("data", 1);
+    spec.placement.allow_empty_volumes = true;
+    let mut leader = super::backups::scheduled(running(spec), BackupMethod::Pause);
+    leader.advance_clock(1);
+    lose(&mut leader, SOURCE);
+    leader.run_workers();
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    // After a load, both copies have the same life.
+    let disk = FoundVolume { creator: Some(SOURCE), last_use: Version(0), ..disk_of(&leader, TARGET) };
+    report(&mut leader, SOURCE, &disk);
+    assert!(leader.state.volumes().get("data", SOURCE).is_some_and(|copy| copy.is_diverged));
+}
