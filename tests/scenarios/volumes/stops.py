@@ -273,3 +273,13 @@ def test_nothing_stops_a_task_with_own_files_behind_a_link(cluster: Cluster, dir
     expect(output_of_failure(cluster.attempt("volume", "move", "data")), 'keeps files in "/space"')
     expect(output_of_failure(cluster.attempt(*backup(directory, "--stop"))), 'keeps files in "/space"')
     assert cluster.running("db")[0]["id"] == task["id"]
+
+
+@pytest.mark.full
+def test_a_prune_of_docker_spares_a_volume_that_was_allowed_to_start_empty(cluster: Cluster) -> None:
+    cluster.create_container_service("db", "echo row >/data/db", "--mount", "data:/data", "--allow-empty-volumes")
+    home = cluster.node_of("data")
+    cluster.remove_services()
+    cluster.docker(home, "/containers/prune", "-X", "POST")
+    cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
+    assert (cluster.files("data", home) / "db").read_text() == "row\n"

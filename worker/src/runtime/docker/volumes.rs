@@ -87,7 +87,8 @@ pub(super) fn with_labels(mut converted: Mount, mount: &model::Mount, request: &
             );
         }
         let has_options = mount.volume.as_ref().is_some_and(|volume| !volume.options.is_empty());
-        if !has_options && volume::lasting_mounts(&request.spec).any(|lasting| lasting == mount) {
+        // A service may allow empty volumes only for this start, and Docker cannot add an option later.
+        if !has_options && volume::local_mounts(&request.spec).any(|local| local == mount) {
             let driver = converted.volume_options.get_or_insert_default().driver_config.get_or_insert_default();
             driver.options = Some(options_against_prunes());
         }
