@@ -177,16 +177,18 @@ def test_a_prune_of_docker_spares_the_volume_and_the_image_of_a_stopped_task(clu
 
 
 @pytest.mark.full
-def test_a_prune_of_docker_spares_the_files_that_a_transfer_has_collected(cluster: Cluster) -> None:
+def test_a_prune_of_docker_spares_the_files_and_images_that_a_transfer_has_collected(cluster: Cluster) -> None:
     script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
     cluster.create_container_service("db", script, "--mount", "data:/data", "--stop-grace", "2m")
     target = other_than(cluster.node_of("data"))
     cluster.goatctl("volume", "move", "data", "--to", target, "--detach")
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
     pruned = cluster.docker(target, "/v1.41/volumes/prune", "-X", "POST")
+    cluster.docker(target, "/containers/prune", "-X", "POST")
+    pruned += cluster.docker(target, "/images/prune?filters=" + quote(json.dumps({"dangling": ["false"]})), "-X", "POST")
     (cluster.files("data") / "may-end").touch()
     wait_until("the move has ended", lambda: not cluster.active_transfers())
-    assert "goat-staging" not in pruned
+    assert "goat-staging" not in pruned and SHELL not in pruned
     assert cluster.node_of("data") == target
 
 

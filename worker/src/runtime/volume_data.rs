@@ -84,7 +84,10 @@ pub trait VolumeData: Send + Sync {
     /// Makes a volume count as used until [`Self::unpin`], so that Docker refuses to delete it. May be repeated.
     async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error>;
 
-    /// Returns the transfers that have pinned a volume for this node.
+    /// Like [`Self::pin`], for the images with these references.
+    async fn pin_images(&self, images: &[&str], transfer: TransferId) -> Result<(), Error>;
+
+    /// Returns the transfers that have pinned anything for this node.
     async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error>;
 
     async fn unpin(&self, transfer: TransferId) -> Result<(), Error>;

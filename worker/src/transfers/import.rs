@@ -74,7 +74,7 @@ pub(super) async fn run(
     if phase == TransferPhase::Copying {
         return staged.commit(job, order, name, HashMap::new()).await;
     }
-    job.machine.fetch_images(order).await?;
+    job.machine.fetch_images(order, job.id).await?;
     staging::pin_present(job, order, name).await
 }
 

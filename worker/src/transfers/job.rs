@@ -153,8 +153,8 @@ impl Machine {
         }
     }
 
-    /// Gets the images of the tasks that will follow the volumes, so that none is stopped for one that cannot start.
-    pub async fn fetch_images(&self, order: &TransferOrder) -> Result<(), Error> {
+    /// Gets and pins the images of the tasks that will follow the volumes, so that none is stopped for one that cannot start.
+    pub async fn fetch_images(&self, order: &TransferOrder, transfer: TransferId) -> Result<(), Error> {
         for image in &order.images {
             let pull = if image.may_pull { PullPolicy::Missing } else { PullPolicy::Never };
             let listed = goat_core::model::image::listed_reference(&image.reference);
@@ -162,6 +162,12 @@ impl Machine {
                 let spec = ServiceSpec { image: image.reference.clone(), pull, ..ServiceSpec::default() };
                 self.runtime.pull_image(&spec, image.login.clone()).await?;
             }
+        }
+        let references: Vec<&str> = order.images.iter().map(|image| image.reference.as_str()).collect();
+        if !references.is_empty()
+            && let Err(error) = self.volumes().pin_images(&references, transfer).await
+        {
+            warn!(transfer_id = %transfer, %error, "an image is not protected from a prune during a transfer");
         }
         Ok(())
     }

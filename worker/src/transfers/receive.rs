@@ -89,7 +89,7 @@ impl VolumeReceiver {
             }
             staging::warn_of_undeletable(job, name).await?;
         }
-        job.machine.fetch_images(order).await?;
+        job.machine.fetch_images(order, job.id).await?;
         let mut last = Duration::MAX;
         for number in 1..=MAX_PASSES {
             let began = Instant::now();

@@ -105,6 +105,10 @@ impl VolumeData for FakeRuntime {
         Ok(())
     }
 
+    async fn pin_images(&self, _: &[&str], _: TransferId) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error> {
         Ok(Vec::new())
     }

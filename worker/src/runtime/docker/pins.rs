@@ -73,14 +73,30 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
     let labels = [(NODE, runtime.node.to_string()), (TRANSFER, transfer.to_string()), (VOLUME, volume.to_owned())];
     let mut labels: HashMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value)).into();
     let name = format!("goat-pin-{transfer}-{volume}");
-    start(runtime, &name, body(image, volume, labels.clone())).await?;
+    start(runtime, &name, body(image, Some(volume), labels.clone())).await?;
 
     labels.insert(KEEPS_IMAGE.into(), String::new());
     let users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
     let images: BTreeSet<String> =
         users.into_iter().filter(|user| transfer_of(user).is_none()).filter_map(|user| user.image_id).collect();
     for (number, image) in images.into_iter().enumerate() {
-        start(runtime, &format!("goat-image-pin-{number}-{transfer}-{volume}"), body(image, volume, labels.clone()))
+        start(
+            runtime,
+            &format!("goat-image-pin-{number}-{transfer}-{volume}"),
+            body(image, Some(volume), labels.clone()),
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// Pins the images of tasks that will come to this node.
+pub(super) async fn add_images(runtime: &DockerRuntime, images: &[&str], transfer: TransferId) -> Result<(), Error> {
+    remove(runtime, |pin| transfer_of(pin) == Some(transfer) && volume_of(pin).is_none()).await?;
+    let labels = [(NODE, runtime.node.to_string()), (TRANSFER, transfer.to_string()), (KEEPS_IMAGE, String::new())];
+    let labels: HashMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value)).into();
+    for (number, image) in images.iter().enumerate() {
+        start(runtime, &format!("goat-image-pin-{number}-{transfer}"), body((*image).to_owned(), None, labels.clone()))
             .await?;
     }
     Ok(())
@@ -95,7 +111,7 @@ async fn start(runtime: &DockerRuntime, name: &str, body: ContainerCreateBody) -
     with_timeout(timeouts::START, start).await.map_err(into_exec_error)
 }
 
-fn body(image: String, volume: &str, labels: HashMap<String, String>) -> ContainerCreateBody {
+fn body(image: String, volume: Option<&str>, labels: HashMap<String, String>) -> ContainerCreateBody {
     let mount = |typ, source: &str, target: &str| Mount {
         typ: Some(typ),
         source: Some(source.into()),
@@ -114,7 +130,7 @@ fn body(image: String, volume: &str, labels: HashMap<String, String>) -> Contain
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() }),
         labels: Some(labels),
         host_config: Some(HostConfig {
-            mounts: Some(programs.chain([mount(MountType::VOLUME, volume, "/volume")]).collect()),
+            mounts: Some(programs.chain(volume.map(|name| mount(MountType::VOLUME, name, "/volume"))).collect()),
             network_mode: Some("none".into()),
             cap_drop: Some(vec!["ALL".into()]),
             ..HostConfig::default()

@@ -142,6 +142,10 @@ impl VolumeData for DockerRuntime {
         pins::add(self, name, transfer).await
     }
 
+    async fn pin_images(&self, images: &[&str], transfer: TransferId) -> Result<(), Error> {
+        pins::add_images(self, images, transfer).await
+    }
+
     async fn pinning_transfers(&self) -> Result<Vec<TransferId>, Error> {
         Ok(pins::list(self).await?.iter().filter_map(pins::transfer_of).collect())
     }
