@@ -285,3 +285,20 @@ def test_a_prune_of_docker_spares_a_volume_that_was_allowed_to_start_empty(clust
     cluster.docker(home, "/containers/prune", "-X", "POST")
     cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
     assert (cluster.files("data", home) / "db").read_text() == "row\n"
+
+
+@pytest.mark.full
+def test_a_restore_names_the_step_for_which_it_waits(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    step = {"command": ["sh", "-c", "while [ -e /data/wait ]; do sleep 0.05; done"]}
+    project.write({"db": service("data:/data", pre_start=[step])}, volumes={"data": {"name": "data"}})
+    project.apply()
+    cluster.goatctl(*backup(directory, "--pause"))
+    (cluster.files("data") / "wait").touch()
+    (name,) = (row["name"] for row in cluster.read("service", "ls") if row["name"] != "shop-db")
+    cluster.goatctl("service", "restart", name, "--detach")
+    wait_until("the step runs", lambda: cluster.running(name))
+    restore = cluster.attempt("volume", "restore", "data", "--force", "--detach")
+    (cluster.files("data") / "wait").unlink()
+    wait_until("the restore has ended", lambda: not cluster.active_transfers())
+    expect(restore.stderr, f"goatctl service restart {name}")

@@ -92,15 +92,21 @@ impl Repetition {
     }
 }
 
-/// Names those of the services that have completed, with the command that repeats each.
+/// Names those of the services that have completed or are about to, with the command that repeats each.
 pub(super) async fn name_completed(context: &CommandContext, volume: &str, names: &[String]) -> Result<(), Failure> {
-    let mut services = services_named(context, names).await?;
+    let all = services_named(context, names).await?;
+    let mut services = Vec::from_iter(&all);
     services.retain(|it| it.spec.job.as_ref().is_none_or(|job| job.schedule.is_none()));
     services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
     for CurrentService { id, spec, .. } in services {
-        if last_task(context, id).await?.is_some_and(|task| task.state == TaskState::Complete.as_str()) {
+        let Some(task) = last_task(context, *id).await? else { continue };
+        let has_completed = task.state == TaskState::Complete.as_str();
+        // A transfer waits for such a task, and then replaces its work.
+        let will_end = spec.job.is_some() || spec.is_marked_as_awaited() || is_step_of(&all, &spec.name);
+        if has_completed || (will_end && task.state == TaskState::Running.as_str()) {
+            let state = if has_completed { "has completed" } else { "is running" };
             print_stderr(&format!(
-                "warning: {0} has completed, and does not run again by itself; if {volume} gets data that needs it, run `goatctl {1} {0}`",
+                "warning: {0} {state}, and does not run again by itself; if {volume} gets data that needs it, run `goatctl {1} {0}`",
                 spec.name,
                 if spec.job.is_some() { "job run" } else { "service restart" }
             ));
