@@ -242,6 +242,20 @@ pub fn earlier_copy_warning(name: &str, recorded: &[Volume]) -> Option<String> {
         .then(|| format!("{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"))
 }
 
+/// Names the copies among which chance would choose for a new service, as after a global one.
+pub fn several_copies_warning(spec: &ServiceSpec, name: &str, recorded: &[Volume]) -> Option<String> {
+    let is_unused = |it: &&Volume| it.name == name && !it.is_spare && !it.is_left_over && it.services.is_empty();
+    let nodes: Vec<&String> = recorded.iter().filter(is_unused).map(|it| &it.node).collect();
+    (nodes.len() > 1 && spec.placement.constraints.is_empty()).then(|| {
+        format!(
+            "a volume {name} exists on {}, and {} gets any of them, which may be empty; choose one with the constraint \
+             `node.hostname == NODE`",
+            list(nodes),
+            spec.name
+        )
+    })
+}
+
 /// Warns about the volumes that a service does not mount `before`. Must precede the change, whose first task takes the copy.
 pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: &ServiceSpec) {
     let is_added = |mount: &&Mount| before.iter().all(|old| old.source != mount.source);
@@ -251,7 +265,9 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
     }
     // An older manager records no volumes, and the change itself reports other failures.
     let recorded = client.list_volumes().await.unwrap_or_default();
-    for warning in names.iter().filter_map(|name| earlier_copy_warning(name, &recorded)) {
+    let doubt =
+        |name: &String| earlier_copy_warning(name, &recorded).or_else(|| several_copies_warning(spec, name, &recorded));
+    for warning in names.iter().filter_map(doubt) {
         print_stderr(&format!("warning: {warning}"));
     }
 }

@@ -352,3 +352,12 @@ def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Clust
     refusal = cluster.refusal("volume", "restore", "data", "--as", "new", "--force", "--load", "cat")
     expect(refusal, "volume import new")
     assert "import data" not in refusal and "rm data" not in refusal
+
+
+@pytest.mark.full
+def test_a_service_that_follows_a_global_one_is_told_of_its_copies(cluster: Cluster, project: Project) -> None:
+    project.write({"db": service("data:/data", deploy={"mode": "global"})}, volumes=VOLUMES)
+    project.apply()
+    cluster.remove_services()
+    project.write({"db": service("data:/data")}, volumes=VOLUMES)
+    expect(project.apply(), "shop-db gets any of them")

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::findings::Findings;
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
-use crate::cmd::changed_mounts::earlier_copy_warning;
+use crate::cmd::changed_mounts::{earlier_copy_warning, several_copies_warning};
 use crate::cmd::clients::identify;
 use crate::cmd::node::{has_docker, is_replaced};
 use crate::command_context::CommandContext;
@@ -52,6 +52,11 @@ pub async fn find(
     let mut recorded = context.client.list_volumes().await?;
     for warning in unknown.iter().filter_map(|name| earlier_copy_warning(name, &recorded)) {
         findings.warn(warning);
+    }
+    for spec in specs.iter().copied() {
+        names_of(spec)
+            .filter_map(|name| several_copies_warning(spec, name, &recorded))
+            .for_each(|text| findings.warn(text));
     }
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     recorded.retain(|volume| !volume.is_spare);
