@@ -118,7 +118,15 @@ fn classify_inner(
         }
         return None;
     }
+    let is_whole_project = context.project.dir.starts_with(&outer.path);
+    let is_mounted = |name: &String| target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *name);
     if target.data.contains(&data) {
+        // A file without the outer mount may have created it by mistake.
+        if has_outer_volume && target.has_subpaths && !is_whole_project && !(is_mounted(&data) && is_mounted(volume)) {
+            field.warn(format!(
+                "has the volume {data}, which hides {subpath} of {volume}; if its data is missing, look into `goatctl volume export {volume} DIR`"
+            ));
+        }
         return Some(Kind::Data(data));
     }
     if target.data.contains(&copy) {
@@ -132,14 +140,12 @@ fn classify_inner(
 
     // A service that writes sent files needs a volume into which they are merged. But a stack that was removed has left its data
     // in the outer volume, or the inner one would exist.
-    let is_left =
-        has_outer_volume && target.current.iter().flat_map(|spec| &spec.mounts).all(|it| it.source != *volume);
+    let is_left = has_outer_volume && !is_mounted(volume);
     if has_files && is_written && matches!(outer_kind, Kind::Copy(_)) && !is_left {
         return None;
     }
 
     // The data of a database does not belong into the volume with the project's code.
-    let is_whole_project = context.project.dir.starts_with(&outer.path);
     if target.has_subpaths && !is_whole_project {
         if is_written && !has_outer_volume && !has_files && archive::has_files(path, None) {
             field.warn(format!(

@@ -211,6 +211,17 @@ fn a_new_volume_of_an_inner_directory_names_the_outer_one_that_may_have_its_data
     assert!(!warns(&[], false));
 }
 
+#[test]
+fn an_inner_volume_that_may_hide_data_is_named() {
+    let dir = project_with(&[]);
+    let text =
+        "name: s\nservices: {a: {image: 'a:1', volumes: ['./d:/d']}, b: {image: 'a:1', volumes: ['./d/db:/db']}}";
+    let data = ["s__data.d", "s__data.d.db"].into_iter().map(String::from).collect();
+    let (_, warnings) =
+        load_in(dir.path(), text, Target { data, has_subpaths: true, ..Target::default() }).expect("it is valid");
+    assert!(warnings.concat().contains("hides db of s__data.d;"), "{warnings:?}");
+}
+
 /// Returns the stack and the warnings of `after`, where `before` has created the volumes and `running` still exist.
 fn applied_after(before: &str, running: &[&str], after: &str) -> (Stack, String) {
     let dir = project_with(&[("d/conf", b"a"), ("d/up/logo", b"b"), ("www/index", b"c")]);
