@@ -59,7 +59,7 @@ metrics! {
     PLAN_STEPS = counter "goat_planner_steps_total" ["kind"] "Steps of plans made by this manager as leader";
     PLAN_SECONDS = histogram "goat_planner_plan_seconds" [] "Time to make a plan";
     PLANNER_RESTARTS = counter "goat_planner_restarts_total" []
-        "Times that the planner had to examine the whole state again, because it fell behind or a plan was not accepted";
+        "Times that the planner had to examine the whole state again, because it fell behind, the clock jumped or a plan was not accepted";
     PLANNER_PANICS = gauge "goat_planner_panics" []
         "Recent panics of this manager's planner; after each, this manager leads for longer before it plans, up to 60 s";
     PENDING = gauge "goat_scheduler_pending_tasks" ["reason"]

@@ -27,6 +27,8 @@ const REFUSAL_BACKOFF: Backoff = Backoff::new(4, 100);
 const LONG_WORK: Duration = Duration::from_millis(2);
 /// Longest wait without a change. The wall clock may be set during a wait.
 const MAX_WAIT_MS: u64 = 60_000;
+/// A clock that gains more than this between two plans was set forward.
+const CLOCK_JUMP: Duration = Duration::from_secs(5);
 /// Time without a panic after which earlier panics are forgotten.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
@@ -68,6 +70,7 @@ async fn plan_repeatedly(group: &Group, meters: &LeaderMeters) {
         match event {
             PlannerEvent::Closed => return,
             PlannerEvent::Lagged => debug!("fell behind the changes, examining the whole state again"),
+            PlannerEvent::ClockJumped => warn!("the clock has jumped forward, examining the whole state again"),
             PlannerEvent::NotProposed(error) => {
                 warn!(%error, "cannot propose a plan, examining the whole state again");
                 tokio::time::sleep(RETRY_AFTER).await;
@@ -79,6 +82,8 @@ async fn plan_repeatedly(group: &Group, meters: &LeaderMeters) {
 enum PlannerEvent {
     Closed,
     Lagged,
+    /// The deadlines of updates may seem to have passed. A new planner gives them time again.
+    ClockJumped,
     NotProposed(Error),
 }
 
@@ -86,12 +91,21 @@ async fn plan_until_event(group: &Group, meters: &LeaderMeters) -> PlannerEvent 
     let view = group.view();
     let mut changes = view.changes();
     let mut planner = Planner::new(&view.read(), Policy::default());
+    let mut last_plan = (Instant::now(), view.now_ms());
     loop {
         inject::panic_in_plan();
         let since = Instant::now();
         planner.set_wall_clock_lag(view.now_ms().saturating_sub(goat_system::clock::now_ms()));
-        // The time is read while the state is locked, so that it is not behind the state's clock.
-        let plan = planner.plan(&view.read(), view.now_ms(), rand::random());
+        let plan = {
+            // The time is read while the state is locked, so that it is not behind the state's clock.
+            let state = view.read();
+            let now_ms = view.now_ms();
+            let (before, before_ms) = std::mem::replace(&mut last_plan, (since, now_ms));
+            if Duration::from_millis(now_ms.saturating_sub(before_ms)) > before.elapsed() + CLOCK_JUMP {
+                return PlannerEvent::ClockJumped;
+            }
+            planner.plan(&state, now_ms, rand::random())
+        };
         meters.record_plan(&plan.steps, since.elapsed());
         let wake_at_ms = plan.wake_at_ms;
         if plan.is_empty() {

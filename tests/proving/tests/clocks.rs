@@ -85,9 +85,7 @@ impl TestCluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_recovers_after_a_hundred_days_off_and_after_its_clocks_are_corrected() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+async fn running_web(dir: &tempfile::TempDir) -> TestCluster {
     let cluster_dir = dir.path().join("cluster");
     let clocks = Clocks::make(&cluster_dir, &MEMBERS.map(|name| (name.to_owned(), 0))).expect("the library is built");
     let mut options = Options::new(cluster_dir, RuntimeKind::Process).expect("the programs are built");
@@ -98,7 +96,29 @@ async fn a_cluster_recovers_after_a_hundred_days_off_and_after_its_clocks_are_co
     let run = ["run", "--monitor", "0", "--name", "web", "--driver", "process", "/bin/sleep", "1000"];
     cluster.wait_until("the cluster accepts commands", || cluster.goatctl(&run).map(|_| true)).await;
     cluster.wait_for_replicas(1).await;
+    cluster
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_outlasts_a_clock_that_is_set_forward() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = running_web(&dir).await;
+    let run = |line: &str| cluster.goatctl(&Vec::from_iter(line.split(' '))).expect("it succeeds");
+    run("service update web --detach --env A=1 --constraint zone==absent");
+    for name in MEMBERS {
+        cluster.clocks.step(name, 3_600_000).expect("the member has a clock");
+    }
+    // The leader has planned once this service runs.
+    run("run --monitor 0 --name other --driver process /bin/sleep 1000");
+    let history = run("service history web");
+    cluster.processes.down(false).await.expect("the cluster stops");
+    assert!(history.contains("updating") && !history.contains("no progress"), "{history}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_recovers_after_a_hundred_days_off_and_after_its_clocks_are_corrected() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let cluster = running_web(&dir).await;
     cluster.restart_at(HUNDRED_DAYS_MS).await;
     cluster.wait_for_replicas(2).await;
 
