@@ -37,6 +37,7 @@ mod staging;
 mod subpaths;
 mod substitutes;
 mod tar;
+mod task_processes;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -361,3 +361,13 @@ def test_a_service_that_follows_a_global_one_is_told_of_its_copies(cluster: Clus
     cluster.remove_services()
     project.write({"db": service("data:/data")}, volumes=VOLUMES)
     expect(project.apply(), "shop-db gets any of them")
+
+
+@pytest.mark.full
+def test_a_dump_that_has_waited_for_a_lock_is_repeated(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "part")
+    # Only the inner shell has the title of a waiting server.
+    wait = 'state=waiting; sh -c "sleep 3; :" "postgres: LOCK TABLE $state"'
+    script = f"if grep -q part /data/db; then {wait}; fi; cat /data/db; echo -n whole >/data/db"
+    cluster.goatctl(*backup(directory / "store", "--dump", f"sh -c '{script}' pg_dump"))
+    assert dumps(directory / "store") == ["whole"]

@@ -36,7 +36,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     if has_mark {
         argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));
     }
-    let mut tables = rewrites::TableFiles::find(job, &order.command, name).await;
+    let mut tables = rewrites::TableWatch::begin(job, &task, &order.command, name).await;
     let mut command = job.machine.start_command(&task, argv).await?;
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
@@ -45,7 +45,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     let mut held = Vec::new();
     let mut passed_bytes = 0;
     let mut decoder = gzip::Decoder::new();
-    while let Some(chunk) = command.streams().output.try_next().await? {
+    while let Some(chunk) = tables.until(command.streams().output.try_next()).await? {
         if chunk.is_stderr {
             errors.add(&chunk.data);
         } else {

@@ -14,7 +14,7 @@ use goat_proto::v1::TransferOrder;
 use tokio::time::{Instant, sleep};
 
 use super::job::{Error, Job, blocking};
-use crate::runtime::docker::container_processes;
+use super::task_processes;
 use crate::task::TaskMeta;
 
 const MAX_INIT_TIME: Duration = Duration::from_secs(600);
@@ -54,18 +54,8 @@ pub(super) async fn initialized_task(job: &Job<'_>, order: &TransferOrder) -> Re
 
 /// Returns the shell's directory in `/proc`.
 async fn find_shell(job: &Job<'_>, task: &TaskMeta) -> Result<Option<PathBuf>, Error> {
-    let containers = job.machine.volumes().task_containers().await?;
-    let Some(own) = containers.into_iter().find(|it| it.task == Some(task.task)) else { return Ok(None) };
-    blocking(move || {
-        let mut processes = Vec::new();
-        container_processes(Path::new("/proc"), |pid, container| {
-            if own.container_id == container {
-                processes.push(PathBuf::from(format!("/proc/{pid}")));
-            }
-        })?;
-        Ok(processes.into_iter().find(|process| is_initializing(process)))
-    })
-    .await
+    let Some(container) = task_processes::container_of(job, task).await? else { return Ok(None) };
+    task_processes::find(container, is_initializing).await
 }
 
 /// Returns `false` if the time has run out.

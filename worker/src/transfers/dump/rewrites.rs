@@ -2,39 +2,70 @@
 //! saves such a table without rows, and succeeds ("Caveats" in the chapter "Concurrency Control" of PostgreSQL's manual).
 //!
 //! The commit of a rewrite empties the table's former file. So do harmless commands such as `REINDEX`, hence the limit of repetitions.
+//! A migration that exchanges columns or tables empties no file, so the wait itself counts, too.
 
 use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::transfers::file_search;
+use crate::task::TaskMeta;
 use crate::transfers::job::{Error, Job, blocking};
+use crate::transfers::{file_search, task_processes};
 
 /// `pg_dump` prints nothing before it has its locks. The server empties the files only just after it has released those.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// `pg_dump` asks for its locks within this time. A later wait is that of another client.
+const LOCK_TIME: Duration = Duration::from_secs(10);
 const MAX_REPETITIONS: u32 = 3;
-const PROBLEM: &str = "PostgreSQL has rewritten, emptied or dropped a table or an index as the dump began, and pg_dump can save such a table without rows";
+const PROBLEM: &str = "PostgreSQL has locked, rewritten, emptied or dropped a table or an index as the dump began, and pg_dump can save such a table without rows";
 
-/// The files of tables and indexes that had data before the dump began. Empty once they are checked.
 #[derive(Default)]
-pub(super) struct TableFiles {
+pub(super) struct TableWatch {
+    /// The container of the server and the end of its watch, until the dump has its locks or is known to wait.
+    container: Option<(String, Instant)>,
+    has_waited: bool,
+    /// The files of tables and indexes that had data before the dump began. Empty once they are checked.
     paths: Vec<PathBuf>,
     first_output: Option<Instant>,
 }
 
-impl TableFiles {
-    /// Finds none for another program, or if the agent cannot read the volume: a dump needs no access to its files.
-    pub(super) async fn find(job: &Job<'_>, command: &[String], name: &str) -> Self {
+impl TableWatch {
+    /// Watches nothing for another program, and only what the agent can read: a dump needs no access to files or processes.
+    pub(super) async fn begin(job: &Job<'_>, task: &TaskMeta, command: &[String], name: &str) -> Self {
         if !command.iter().any(|word| word.contains("pg_dump")) {
             return Self::default();
         }
-        let Ok((_, dir)) = job.machine.volume(name).await else { return Self::default() };
-        Self { paths: blocking(move || Ok(filled_files(&dir)?)).await.unwrap_or_default(), first_output: None }
+        let container = task_processes::container_of(job, task).await.ok().flatten();
+        let paths = match job.machine.volume(name).await {
+            Ok((_, dir)) => blocking(move || Ok(filled_files(&dir)?)).await.unwrap_or_default(),
+            Err(_) => Vec::new(),
+        };
+        Self { container: container.map(|id| (id, Instant::now() + LOCK_TIME)), paths, ..Self::default() }
+    }
+
+    /// Looks for a wait while the next output is awaited.
+    pub(super) async fn until<T>(&mut self, output: impl Future<Output = T>) -> T {
+        let watch = async {
+            while let Some((container, _)) = self.container.clone().filter(|(_, end)| Instant::now() < *end) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                if matches!(task_processes::find(container, waits_for_lock).await, Ok(Some(_))) {
+                    self.has_waited = true;
+                    self.container = None;
+                }
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            output = output => output,
+            never = watch => never,
+        }
     }
 
     /// Checks a long dump early, so that its repetition costs little.
     pub(super) async fn observe_output(&mut self, job: &Job<'_>) -> Result<(), Error> {
+        self.container = None;
         if self.first_output.get_or_insert_with(Instant::now).elapsed() < SETTLE_TIME {
             return Ok(());
         }
@@ -43,7 +74,9 @@ impl TableFiles {
 
     pub(super) async fn check(&mut self, job: &Job<'_>) -> Result<(), Error> {
         let paths = std::mem::take(&mut self.paths);
-        if paths.is_empty() || blocking(move || Ok(paths.iter().all(|path| is_filled(path)))).await? {
+        let has_waited = std::mem::take(&mut self.has_waited);
+        let has_all_files = paths.is_empty() || blocking(move || Ok(paths.iter().all(|path| is_filled(path)))).await?;
+        if has_all_files && !has_waited {
             return Ok(());
         }
         if job.count_doubtful_dump() <= MAX_REPETITIONS {
@@ -54,6 +87,12 @@ impl TableFiles {
         ));
         Ok(())
     }
+}
+
+/// The title of a server's process ends with its command.
+fn waits_for_lock(process: &Path) -> bool {
+    std::fs::read(process.join("cmdline"))
+        .is_ok_and(|title| String::from_utf8_lossy(&title).contains(" LOCK TABLE waiting"))
 }
 
 fn filled_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
