@@ -29,7 +29,7 @@ pub const MAX_PATH_RECORD_BYTES: usize = 512;
 /// The values of [`Mount::propagation`].
 pub const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// Values of the local driver's option `type` that keep no data on the node.
-const SHARED_FILE_SYSTEMS: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "tmpfs"];
+pub const SHARED_FILE_SYSTEMS: [&str; 7] = ["nfs", "nfs4", "cifs", "smb3", "ceph", "9p", "tmpfs"];
 
 /// The value of a mount's `consistency` that sets [`Mount::is_shared`]. Docker's clients and Compose pass any value on.
 pub const SHARED_CONSISTENCY: &str = "shared";

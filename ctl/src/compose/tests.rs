@@ -286,3 +286,12 @@ fn a_migration_is_marked_without_a_change_of_its_own() {
     now[0].spec.image = "a:0".into();
     assert!(planned(&stack, &now, false)[0].new_spec().is_some_and(|spec| spec.is_marked_as_awaited()));
 }
+
+#[test]
+fn a_volume_with_an_empty_name_or_a_misleading_type_is_not_lost_in_silence() {
+    let load = |volume: &str| {
+        loaded(&format!("name: s\nservices: {{a: {{image: 'a:1', volumes: ['d:/d']}}}}\nvolumes: {{d: {volume}}}"))
+    };
+    assert_eq!(load("{name: ''}").0.services[0].spec.mounts[0].source, "s_d");
+    assert!(load("{driver_opts: {type: nfs, o: bind, device: /srv}}").1.concat().contains("`type: none`"));
+}

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use goat_compose_file::{Project, clean_path};
 use goat_core::model::ContainerOptions;
-use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY, split_path_record};
+use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY, SHARED_FILE_SYSTEMS, split_path_record};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -158,6 +158,8 @@ impl<'a> Volumes<'a> {
                 _ => field.unsupported(),
             }
         }
+        // As in Compose, a variable without a value leaves the default.
+        name.take_if(|name| name.is_empty() && self.target.rules == Rules::Compose);
         let name = name.unwrap_or_else(|| if exists { key.to_owned() } else { self.default_name(key, volume) });
         self.check_device(volume, &name, &options);
         self.external.borrow_mut().extend(exists.then(|| name.clone()));
@@ -172,6 +174,9 @@ impl<'a> Volumes<'a> {
         let Some(device) = options.options.get("device") else { return };
         let is_bind =
             options.options.get("o").is_some_and(|all| all.split(',').any(|it| matches!(it, "bind" | "rbind")));
+        if is_bind && options.options.get("type").is_some_and(|kind| SHARED_FILE_SYSTEMS.contains(&kind.as_str())) {
+            volume.warn("with this `type`, tasks may start on any node; unless all nodes share that directory, use `type: none`");
+        }
         if !is_bind || !options.driver.is_empty() || device.is_empty() || device.starts_with(['/', '{']) {
             return;
         }
