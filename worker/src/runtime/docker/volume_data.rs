@@ -43,7 +43,10 @@ async fn create(runtime: &DockerRuntime, name: String, mut labels: HashMap<Strin
     labels.insert(labels::NODE.into(), runtime.node.to_string());
     let driver_opts = Some(volumes::options_against_prunes());
     let request = VolumeCreateRequest { name: Some(name), labels: Some(labels), driver_opts, ..Default::default() };
-    with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)
+    let volume =
+        with_timeout(timeouts::INSPECT, runtime.client()?.create_volume(request)).await.map_err(into_exec_error)?;
+    volume_records::sync_options(&volume).await;
+    Ok(volume)
 }
 
 /// Whether a path belongs to the volume with this directory and to no other. A monitor's mount of all volumes does not.

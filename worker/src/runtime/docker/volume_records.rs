@@ -223,6 +223,17 @@ pub(super) async fn inspect_all(runtime: &DockerRuntime, request: &StartRequest)
     Ok(volumes)
 }
 
+/// Docker does not sync the file with the options of a new volume, and does not start if a power loss has left it empty.
+pub(super) async fn sync_options(volume: &Volume) {
+    let Some(dir) = mount_point(volume) else { return };
+    // An agent may be unable to see Docker's files.
+    if let Ok(file) = tokio::fs::File::open(dir.with_file_name("opts.json")).await
+        && let Err(error) = file.sync_all().await
+    {
+        warn!(volume = volume.name, %error, "the options of a volume could not be synced");
+    }
+}
+
 /// Returns the life that a transfer has given to a volume, or else the one with which it was created.
 pub(super) fn life_of(volume: &Volume) -> Option<LifeId> {
     let record: Option<LifeRecord> = read(volume, LIFE_FILE);

@@ -23,11 +23,17 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     if request.is_trial() {
         ports::check_are_free(runtime, request).await?;
     }
+    let has_new_volume = goat_core::model::volume::local_mounts(&request.spec).count() > existing.len();
     let owners = volume_owners::read(existing).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let created = create_named(runtime, &name, request).await;
         volume_owners::put_back(&owners, &request.spec.container.user);
+        if created.is_ok() && has_new_volume {
+            for volume in volume_records::inspect_all(runtime, request).await.unwrap_or_default() {
+                volume_records::sync_options(&volume).await;
+            }
+        }
         if created.is_ok() {
             resume::check_paths(runtime, request).await?;
         }
