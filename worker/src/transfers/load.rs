@@ -15,10 +15,11 @@ use futures::future::{Either, select};
 use goat_core::model::LifeId;
 use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
+use goat_tree_copy::Tree;
 use tokio::io::AsyncWriteExt;
 
 use super::entrypoint::initialized_task;
-use super::job::{Error, Job};
+use super::job::{Error, Job, blocking};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
 use super::sizes::warn_of_tiny_dump;
@@ -80,10 +81,19 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         }
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
+    sync(job, name)
+        .await
+        .map_err(|error| in_doubt(&format!("the loaded data has not reached the disk: {}", error.text)))?;
     let life = job.progress().life.parse().ok();
     job.machine.record_new_data(order, name, life).await;
     job.machine.set_incomplete(name, life == own_life).await;
     Ok(())
+}
+
+/// A command such as tar does not sync its files. A load also works if the agent cannot reach them.
+async fn sync(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    let Ok((_, dir)) = job.machine.volume(name).await else { return Ok(()) };
+    blocking(move || Ok(Tree::open(&dir).map_or(Ok(()), |tree| tree.sync())?)).await
 }
 
 async fn pass(
