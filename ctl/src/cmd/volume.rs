@@ -38,7 +38,7 @@ pub async fn rm(
     force: bool,
 ) -> Result<(), Failure> {
     let volumes = context.client.list_volumes().await?;
-    let spares = nodes_with_spares(&volumes, name);
+    let spares = last_copy::nodes_with_spares(&volumes, name);
     let home = volumes.iter().find(|it| it.name == name && !it.is_spare).cloned();
     match &named(volumes, name, node)?[..] {
         [volume] => {
@@ -113,14 +113,6 @@ fn named(mut volumes: Vec<Volume>, name: &str, node: Option<String>) -> Result<V
             .with_hint("`goatctl volume ls` lists the volumes with their nodes"));
     }
     Ok(volumes)
-}
-
-fn nodes_with_spares(volumes: &[Volume], name: &str) -> Vec<String> {
-    volumes
-        .iter()
-        .filter(|volume| volume.name == name && volume.is_spare && !volume.is_made_for_reader)
-        .map(|volume| volume.node.clone())
-        .collect()
 }
 
 /// Deletes the data before the record, so that an interrupted removal can be repeated.

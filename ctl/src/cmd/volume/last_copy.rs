@@ -96,3 +96,12 @@ async fn warn_about_store(context: &CommandContext, Volume { name, node, .. }: &
         ));
     }
 }
+
+/// Returns the nodes with an earlier copy that a task can get.
+pub(super) fn nodes_with_spares(volumes: &[Volume], name: &str) -> Vec<String> {
+    volumes
+        .iter()
+        .filter(|volume| volume.name == name && volume.is_spare && !volume.is_made_for_reader)
+        .map(|volume| volume.node.clone())
+        .collect()
+}

@@ -2,6 +2,7 @@
 
 use goat_proto::v1::Volume;
 
+use super::last_copy::nodes_with_spares;
 use super::steps;
 
 pub(super) fn hint(name: &str, volumes: &[Volume]) -> String {
@@ -23,11 +24,10 @@ pub(super) fn hint(name: &str, volumes: &[Volume]) -> String {
 
 /// A task then starts with an earlier copy, which the load overwrites.
 fn way_without_volume(name: &str, volumes: &[Volume]) -> String {
-    let copies = volumes.iter().filter(|it| it.name == name);
-    let used = copies.clone().find(|it| !it.is_spare).map_or("NODE", |it| it.node.as_str());
-    let mut commands: Vec<String> = copies
-        .filter(|it| it.is_spare && !it.is_made_for_reader)
-        .map(|Volume { node, .. }| format!("goatctl volume export {name} {name}-{node}.tar --node {node}"))
+    let used = volumes.iter().find(|it| it.name == name && !it.is_spare).map_or("NODE", |it| it.node.as_str());
+    let mut commands: Vec<String> = nodes_with_spares(volumes, name)
+        .iter()
+        .map(|node| format!("goatctl volume export {name} {name}-{node}.tar --node {node}"))
         .collect();
     let verb = if commands.is_empty() {
         "run"
