@@ -342,7 +342,6 @@ def test_a_dump_that_may_lack_rows_displaces_no_other(cluster: Cluster, project:
     assert dumps(store) == ["again"]
 
 
-@pytest.mark.full
 def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
     project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
     project.apply()
