@@ -6,6 +6,8 @@
 //!
 //! Dumps with another command than the stored one are a *series* of their own. They may have only a part of the data, or far more,
 //! so neither series is a measure for the other, or displaces it.
+//!
+//! A *doubtful* dump may lack rows, or may not load. It displaces only other doubtful ones.
 
 use std::collections::BTreeSet;
 
@@ -28,6 +30,8 @@ pub struct StoredBackup {
     pub is_confirmed: bool,
     /// Whether a user has made it by hand.
     pub is_extra: bool,
+    /// Whether it is a dump that may not bring the data back, and that no user has confirmed.
+    pub is_doubtful: bool,
     /// Whether it is a dump by hand, with another command than the stored one.
     pub has_other_command: bool,
     /// Tells the commands of dumps apart.
@@ -126,7 +130,7 @@ impl Catalogue {
     }
 
     /// Returns the backups that the retention deletes after a new one, with the rules of `restic forget`. They are all of its life and
-    /// its cluster. An extra backup takes the place of no scheduled one: users make it when they suspect their data.
+    /// its cluster.
     pub fn expired(&self, new: &StoredBackup, retention: Retention) -> Vec<&StoredBackup> {
         // A small backup displaces none.
         if retention == Retention::default() || self.larger_before(new).is_some() {
@@ -137,8 +141,7 @@ impl Catalogue {
         let other_kind = own()
             .find(|other| other.is_dump != new.is_dump && self.larger_before(other).is_none())
             .filter(|_| !new.is_confirmed);
-        let mut rules = Rule::all(retention);
-        let mut rules_of_schedule = Rule::all(retention);
+        let mut rules = RETAINED_SETS.map(|contains| (contains, Rule::all(retention)));
         let mut expired = Vec::new();
         // Small backups stay as long as an older good one does.
         let mut newer_small = Vec::new();
@@ -147,7 +150,7 @@ impl Catalogue {
                 newer_small.push(backup);
                 continue;
             }
-            let applying = rules.iter_mut().chain(rules_of_schedule.iter_mut().filter(|_| !backup.is_extra));
+            let applying = rules.iter_mut().filter(|(contains, _)| contains(backup)).flat_map(|(_, rules)| rules);
             let keeping_rules = applying.map(|rule| rule.keeps(backup)).filter(|keeps| *keeps).count();
             // The new backup may be listed as an old one, if its node has a wrong clock.
             if keeping_rules > 0 || backup.id == new.id {
@@ -198,6 +201,21 @@ impl Catalogue {
             "the present data of {0} has the backup {1:.8}, which is newer than {2:.8} of its earlier data; choose one with --backup, \
              or keep the data with `goatctl volume backup {0} --confirm`",
             wanted.volume, later.id, chosen.id
+        ))
+    }
+
+    /// Returns the warning about the restore of a doubtful dump, which names the last sound one.
+    pub fn doubt_about(&self, chosen: &StoredBackup) -> Option<String> {
+        if !chosen.is_doubtful {
+            return None;
+        }
+        let is_sound = |it: &&StoredBackup| it.is_dump && !it.is_doubtful && self.larger_before(it).is_none();
+        let sound = self.0.iter().filter(|it| it.is_in_series_of(chosen)).rfind(is_sound);
+        let other_way = sound.map(|it| format!("; `--backup {:.8}` restores the last one without that doubt", it.id));
+        Some(format!(
+            "the dump {:.8} was saved with a warning that it may not bring all data back, so check the data{}",
+            chosen.id,
+            other_way.unwrap_or_default()
         ))
     }
 
@@ -285,6 +303,15 @@ impl Catalogue {
         }
     }
 }
+
+/// The sets of backups to which the retention applies, each on its own. A backup stays if one set keeps it. So a doubtful dump takes
+/// the place of no sound one, and an extra backup, which users make when they suspect their data, that of no scheduled one.
+const RETAINED_SETS: [fn(&StoredBackup) -> bool; 4] = [
+    |_| true,
+    |backup| !backup.is_extra,
+    |backup| !backup.is_doubtful,
+    |backup| !backup.is_extra && !backup.is_doubtful,
+];
 
 /// The year, and the number of a day, a week or a month in it.
 type Period = (i16, i16);

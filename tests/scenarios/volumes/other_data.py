@@ -342,6 +342,20 @@ def test_a_dump_that_may_lack_rows_displaces_no_other(cluster: Cluster, project:
     assert dumps(store) == ["again"]
 
 
+def test_the_store_remembers_which_dumps_are_doubtful(cluster: Cluster, project: Project, directory: Path) -> None:
+    store = directory / "store"
+    deploy(project, service("data:/data"), "the-first-rows")
+    cluster.goatctl(*backup(store, *DUMP))
+    for text in ("hello", "again"):
+        project.inside("db", rf"printf '{text}\nPGDMP\001' >/data/db")
+        cluster.goatctl(*backup(store, *DUMP))
+    assert dumps(store) == ["the-first-rows", "again\nPGDMP\x01"]
+    sound, doubtful = cluster.read("volume", "backups", "data")
+    assert (sound["doubtful"], doubtful["doubtful"]) == (False, True)
+    restore = cluster.attempt("volume", "restore", "data", "--force", *NOW)
+    expect(restore.stderr, "may not bring all data back", f"--backup {sound['id'][:8]}")
+
+
 def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
     project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
     project.apply()

@@ -11,11 +11,11 @@ use goat_core::model::backup::{BackupMethod, BackupSettings, Retention};
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::job::{Error, Job, blocking, life_of};
 use super::restic::process::{Process, is_full, is_locked, is_silent};
-use super::restic::snapshot::{Origin, Snapshot, catalogue};
+use super::restic::snapshot::{DOUBTFUL_TAG, Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
 use super::{
@@ -85,8 +85,7 @@ pub(super) async fn run(
         (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Pause) => save_paused(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
-            let tags = tags().await?;
-            save_dump(job, restic.start_backup(name, &tags, None, true)?, order, backup, name).await
+            save_dump(job, &restic, order, backup, name, tags().await?).await
         }
         _ => finish(job, &restic, backup, name, settings.retention).await,
     };
@@ -345,23 +344,38 @@ async fn forget_incomplete(job: &Job<'_>, restic: &Restic<'_>, cause: &Error) ->
     })
 }
 
-/// restic sees the end of its input only after the command has succeeded.
+/// restic starts once the dump's tags are known, and sees the end of its input only after the command has succeeded.
 async fn save_dump(
     job: &Job<'_>,
-    mut restic: Process,
+    restic: &Restic<'_>,
     order: &TransferOrder,
     backup: &BackupOrder,
     name: &str,
+    tags: String,
 ) -> Result<(), Error> {
-    let mut input = restic.input()?;
     let spool = Spool::new(job.machine.identity.root())?;
-    tokio::select! {
-        dumped = try_join(dump::run(job, order, name, &spool), spool.pass_on(&mut input)) => dumped.map(drop)?,
-        saved = follow(job, &mut restic, DUMP_STALL, None, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
-    }
+    let (sender, verdict) = oneshot::channel();
+    let send = async {
+        let doubt: Option<String> = match tokio::time::timeout(DUMP_STALL, verdict).await {
+            Ok(Ok(doubt)) => doubt,
+            // The dump has failed, and says why.
+            Ok(Err(_)) => std::future::pending().await,
+            Err(_) => return Err(Error::permanent("the dump command has written almost nothing for an hour")),
+        };
+        let tags = if doubt.is_some() { format!("{tags},{DOUBTFUL_TAG}") } else { tags };
+        let mut process = restic.start_backup(name, &tags, None, true)?;
+        let mut input = process.input()?;
+        tokio::select! {
+            passed = spool.pass_on(&mut input) => passed?,
+            saved = follow(job, &mut process, DUMP_STALL, None, || ()) => saved.and(Err(Error::permanent("restic has ended before the dump")))?,
+        }
+        Ok((process, doubt))
+    };
+    let ((), (mut process, doubt)) = try_join(dump::run(job, order, name, &spool, sender), send).await?;
     // The task may have started only after the first check.
     rewinds::check_life(job, name, &backup.expected_lives).await?;
-    drop(input);
-    restic.close_input();
-    follow(job, &mut restic, DUMP_STALL, None, || ()).await
+    process.close_input();
+    follow(job, &mut process, DUMP_STALL, None, || ()).await?;
+    doubt.iter().for_each(|text| job.warn(text));
+    Ok(())
 }

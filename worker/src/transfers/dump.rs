@@ -8,8 +8,11 @@ mod rewrites;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use futures::future::try_join;
 use goat_proto::v1::TransferOrder;
+use tokio::sync::{oneshot, watch};
 
+use super::commands::TransferCommand;
 use super::entrypoint::initialized_task;
 use super::job::{Error, Job};
 use super::output::{ErrorOutput, is_redis_rejection, is_redis_unready};
@@ -26,18 +29,100 @@ const HELD_BYTES: usize = FAILED_SQLITE_END.len() + END_MARK.len();
 /// The beginning of the output that is checked.
 const FIRST_BYTES: usize = 8 << 10;
 const POSTGRES_MAGIC: &str = "PGDMP\x01";
+const TEXT_BEFORE_ARCHIVE: &str =
+    "the dump has text before its archive, which pg_restore cannot read; print messages with `>&2`";
 const MONGO_MAGIC: &[u8] = &[0x6d, 0xe2, 0x99, 0x81];
 
+/// The part of a dump that has arrived.
+#[derive(Debug, Default)]
+struct Progress {
+    has_begun: bool,
+    /// At most [`FIRST_BYTES`] of the content.
+    first: Vec<u8>,
+    /// Whether the command has ended with success.
+    has_ended: bool,
+}
+
+impl Progress {
+    /// Records more output. Returns `false` once the beginning is known.
+    fn advance(&mut self, first: &[u8]) -> bool {
+        if self.first.len() == FIRST_BYTES {
+            return false;
+        }
+        self.has_begun = true;
+        first.clone_into(&mut self.first);
+        true
+    }
+}
+
+/// Lets the checks of a dump follow its output.
+#[derive(Debug, Default)]
+struct Output(watch::Sender<Progress>);
+
+impl Output {
+    async fn wait_for(&self, is_reached: fn(&Progress) -> bool) {
+        let mut progress = self.0.subscribe();
+        drop(progress.wait_for(|at| at.has_ended || is_reached(at)).await.expect("this value has the sender"));
+    }
+
+    async fn begun(&self) {
+        self.wait_for(|at| at.has_begun).await;
+    }
+
+    async fn ended(&self) {
+        self.wait_for(|_| false).await;
+    }
+
+    async fn beginning(&self) -> Vec<u8> {
+        self.wait_for(|at| at.first.len() == FIRST_BYTES).await;
+        self.0.borrow().first.clone()
+    }
+}
+
 /// Writes the dump to the spool, and completes that only if the dump is whole.
-pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool: &Spool) -> Result<(), Error> {
+/// Sends to `doubt` early why the dump may not bring the data back, or `None`. The backup records that from its start.
+pub(super) async fn run(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    name: &str,
+    spool: &Spool,
+    doubt: oneshot::Sender<Option<String>>,
+) -> Result<(), Error> {
     let task = initialized_task(job, order).await?;
     let has_mark = job.machine.can_run_script(&task, "echo").await?;
     let mut argv = order.command.clone();
     if has_mark {
         argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));
     }
-    let mut tables = rewrites::TableWatch::begin(job, &task, &order.command, name).await;
-    let mut command = job.machine.start_command(&task, argv).await?;
+    let tables = rewrites::TableWatch::begin(job, &task, &order.command, name).await;
+    let command = job.machine.start_command(&task, argv).await?;
+    let output = Output::default();
+    let judge = async {
+        let of_tables = tables.judge(job, &output).await?;
+        let first = output.beginning().await;
+        let has_text = text_before_archive(&String::from_utf8_lossy(&first)).is_some();
+        // The receiver is gone only after the backup has failed.
+        let _ = doubt.send(of_tables.or(has_text.then(|| TEXT_BEFORE_ARCHIVE.into())));
+        Ok(())
+    };
+    let (dump_bytes, ()) = try_join(read(job, order, command, has_mark, spool, &output), judge).await?;
+    if is_empty_mongo_archive(&output.beginning().await) {
+        job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
+    } else {
+        warn_of_tiny_dump(job, name, dump_bytes).await;
+    }
+    spool.complete()
+}
+
+/// Appends the command's output to the spool, and returns its length. Fails unless the command has succeeded.
+async fn read(
+    job: &Job<'_>,
+    order: &TransferOrder,
+    mut command: TransferCommand,
+    has_mark: bool,
+    spool: &Spool,
+    output: &Output,
+) -> Result<u64, Error> {
     // This ends its input.
     command.streams().input = Box::pin(tokio::io::sink());
     let mut errors = ErrorOutput::of_command(&order.command);
@@ -45,36 +130,30 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, spool:
     let mut held = Vec::new();
     let mut passed_bytes = 0;
     let mut decoder = gzip::Decoder::new();
-    while let Some(chunk) = tables.until(command.streams().output.try_next()).await? {
+    while let Some(chunk) = command.streams().output.try_next().await? {
         if chunk.is_stderr {
             errors.add(&chunk.data);
-        } else {
-            tables.observe_output(job).await?;
-            first.extend(chunk.data.iter().take(FIRST_BYTES - first.len()));
-            held.extend_from_slice(&chunk.data);
-            let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
-            let part = Bytes::from(std::mem::replace(&mut held, end));
-            passed_bytes += part.len() as u64;
-            decoder.add(part.clone()).await?;
-            spool.append(part).await?;
+            continue;
         }
+        first.extend(chunk.data.iter().take(FIRST_BYTES - first.len()));
+        held.extend_from_slice(&chunk.data);
+        let end = held.split_off(held.len().saturating_sub(HELD_BYTES));
+        let part = Bytes::from(std::mem::replace(&mut held, end));
+        passed_bytes += part.len() as u64;
+        decoder.add(part.clone()).await?;
+        output.0.send_if_modified(|at| at.advance(decoder.first().unwrap_or(&first)));
+        spool.append(part).await?;
     }
     job.set_progress(|progress| progress.output = errors.tail());
     errors.check("dump", command.exit_code().await?)?;
-    tables.check(job).await?;
     check_beginning(&first)?;
     let end = Bytes::copy_from_slice(checked_end(&held, has_mark)?);
+    passed_bytes += end.len() as u64;
     decoder.add(end.clone()).await?;
     let first = check_unpacked(decoder)?.unwrap_or(first);
-    if text_before_archive(&String::from_utf8_lossy(&first)).is_some() {
-        job.doubt_dump("the dump has text before its archive, which pg_restore cannot read; print messages with `>&2`");
-    } else if is_empty_mongo_archive(&first) {
-        job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
-    } else {
-        warn_of_tiny_dump(job, name, passed_bytes + end.len() as u64).await;
-    }
+    output.0.send_replace(Progress { has_begun: true, first, has_ended: true });
     spool.append(end).await?;
-    spool.complete()
+    Ok(passed_bytes)
 }
 
 /// Judges the content of a compressed dump like a plain one, and returns its beginning.

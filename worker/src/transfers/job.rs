@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use goat_core::model::text::truncated;
@@ -236,27 +236,16 @@ pub(super) struct Job<'a> {
     pub machine: &'a Machine,
     reports: watch::Sender<Reports>,
     doubtful_dumps: AtomicU32,
-    is_dump_doubted: AtomicBool,
 }
 
 impl<'a> Job<'a> {
     pub const fn new(id: TransferId, machine: &'a Machine, reports: watch::Sender<Reports>) -> Self {
-        Self { id, machine, reports, doubtful_dumps: AtomicU32::new(0), is_dump_doubted: AtomicBool::new(false) }
+        Self { id, machine, reports, doubtful_dumps: AtomicU32::new(0) }
     }
 
     /// Counts an attempt whose dump may lack rows, and returns the number of those.
     pub fn count_doubtful_dump(&self) -> u32 {
         self.doubtful_dumps.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    /// Warns of a dump that is saved, although it may not bring the data back.
-    pub fn doubt_dump(&self, text: &str) {
-        self.is_dump_doubted.store(true, Ordering::Relaxed);
-        self.warn(text);
-    }
-
-    pub fn is_dump_doubted(&self) -> bool {
-        self.is_dump_doubted.load(Ordering::Relaxed)
     }
 
     fn change(&self, change: impl FnOnce(&mut TransferReport)) {

@@ -13,6 +13,7 @@
 //! | `extra` | a user has made it by hand |
 //! | `other-command` | a dump by hand, with another command than the stored one |
 //! | `command=N` | the checksum of a dump's command |
+//! | `doubtful` | a dump that may lack rows, or may not load |
 //! | `confirmed` | a user has said that its data is right |
 //! | `bytes=N` | its size, added afterwards if restic does not record one, as before 0.17 |
 //!

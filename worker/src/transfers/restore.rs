@@ -57,7 +57,7 @@ pub(super) async fn run(
             }
             backup.check_life(wanted).map_err(Error::permanent)?;
         }
-        if let Some(text) = catalogue.remark_on(&backup, wanted) {
+        for text in [catalogue.doubt_about(&backup), catalogue.remark_on(&backup, wanted)].into_iter().flatten() {
             job.warn(&text);
         }
         job.note(format!("downloading the backup {:.8}", backup.id));

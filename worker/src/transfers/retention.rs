@@ -81,9 +81,6 @@ fn reason_to_keep(job: &Job<'_>, order: &BackupOrder, snapshots: &[Snapshot]) ->
     if order.is_store_read {
         return Some("a restore reads the store");
     }
-    if job.is_dump_doubted() && !order.is_confirmed {
-        return Some("this dump is doubtful; a backup with --confirm deletes them");
-    }
     let cluster = job.machine.cluster();
     let is_unknown = |it: &Snapshot| {
         let stored = it.stored();

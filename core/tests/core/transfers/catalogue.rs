@@ -18,6 +18,7 @@ fn backup(time: &str, size_bytes: u64) -> StoredBackup {
         size_bytes: Some(size_bytes),
         is_confirmed: false,
         is_extra: false,
+        is_doubtful: false,
         has_other_command: false,
         command_checksum: None,
     }
@@ -86,6 +87,28 @@ fn the_new_backup_stays_although_its_clock_is_behind() {
     let new = backup("2020-01-01T01", 100);
     let catalogue = Catalogue(vec![new.clone(), backup("2027-01-01T01", 100)]);
     assert_eq!(catalogue.expired(&new, last(1)), Vec::<&StoredBackup>::new());
+}
+
+#[test]
+fn a_doubtful_dump_displaces_only_doubtful_ones() {
+    for is_extra in [false, true] {
+        let dump = |time, is_doubtful| StoredBackup { is_dump: true, is_extra, is_doubtful, ..backup(time, 100) };
+        let mut backups = vec![dump("2027-01-01T03", false), dump("2027-01-02T03", true), dump("2027-01-03T03", true)];
+        assert_eq!(kept(&backups, last(1)), ["2027-01-01T03", "2027-01-03T03"]);
+        backups.push(dump("2027-01-04T03", false));
+        assert_eq!(kept(&backups, last(1)), ["2027-01-04T03"]);
+        assert_eq!(kept(&backups, last(2)), ["2027-01-01T03", "2027-01-03T03", "2027-01-04T03"]);
+    }
+}
+
+#[test]
+fn the_restore_of_a_doubtful_dump_names_the_last_sound_one() {
+    let dump =
+        |id: &str, size_bytes, is_doubtful| StoredBackup { is_dump: true, is_doubtful, ..backup(id, size_bytes) };
+    let catalogue = Catalogue(vec![dump("sound", 100, false), dump("small", 1, false), dump("doubted", 100, true)]);
+    assert_eq!(catalogue.doubt_about(&catalogue.0[0]), None);
+    let warning = catalogue.doubt_about(&catalogue.0[2]).expect("it is doubtful");
+    assert!(warning.starts_with("the dump doubted ") && warning.contains("`--backup sound`"), "{warning}");
 }
 
 #[test]

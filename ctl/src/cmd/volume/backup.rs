@@ -380,6 +380,7 @@ pub async fn list(
             "life": non_empty(&it.life),
             "size_bytes": it.size_bytes,
             "small": it.is_small,
+            "doubtful": it.is_doubtful,
             "other_command": it.has_other_command,
         })
     };
@@ -389,7 +390,7 @@ pub async fn list(
             format!("{:.8}", it.id),
             local_time(at_ms(it)),
             age(at_ms(it)),
-            or_dash(&it.method),
+            or_dash(&it.method) + if it.is_doubtful { " (doubtful)" } else { "" },
             or_dash(&it.cluster_id),
             size(it),
             life_text(&it.life) + if it.has_other_command { " (other command)" } else { "" },

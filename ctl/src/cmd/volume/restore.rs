@@ -362,6 +362,7 @@ fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure
         size_bytes: it.size_bytes,
         is_confirmed: !it.is_small,
         is_extra: false,
+        is_doubtful: it.is_doubtful,
         has_other_command: it.has_other_command,
         command_checksum: it.command_checksum,
     };

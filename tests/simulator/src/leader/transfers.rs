@@ -69,15 +69,18 @@ fn back_up(world: &mut World, row: &Transfer, settings: &BackupSettings) -> Phas
     let disk = &world.machines[machine].disk;
     let data = disk.data.get(name).filter(|_| disk.contents.contains_key(name)).copied();
     let is_wiped = mix(row.id.bits()).is_multiple_of(4);
+    let is_dump = matches!(settings.method, BackupMethod::Dump { .. });
+    let is_confirmed = row.is_confirmed || life.is_none();
     let new = StoredBackup {
         id: row.id.to_string(),
         time: "2027-01-01T00:00:00Z".into(),
         cluster: String::new(),
         life: life.unwrap_or(LifeId::ADOPTED),
-        is_dump: matches!(settings.method, BackupMethod::Dump { .. }),
+        is_dump,
         size_bytes: Some(if is_wiped { WIPED_BYTES } else { WHOLE_BYTES }),
-        is_confirmed: row.is_confirmed || life.is_none(),
+        is_confirmed,
         is_extra: row.is_extra,
+        is_doubtful: is_dump && !is_confirmed && mix(row.id.bits()).is_multiple_of(3),
         has_other_command: false,
         command_checksum: None,
     };

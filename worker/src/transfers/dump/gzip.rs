@@ -72,6 +72,11 @@ impl Decoder {
         Ok(())
     }
 
+    /// Returns the beginning of the content so far; `None` if the dump has another format, or is damaged.
+    pub fn first(&self) -> Option<&[u8]> {
+        Some(&self.members.as_ref().filter(|_| self.magic == MAGIC)?.last.get_ref().first)
+    }
+
     /// Returns `None` if the dump has another format. Fails if it only begins in that of gzip.
     pub fn finish(self) -> Result<Option<Ends>, Error> {
         let ends = self.members.and_then(|members| members.last.finish().ok());

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use super::Output;
 use crate::task::TaskMeta;
 use crate::transfers::job::{Error, Job, blocking};
 use crate::transfers::{file_search, task_processes};
@@ -23,12 +24,10 @@ const PROBLEM: &str = "PostgreSQL has locked, rewritten, emptied or dropped a ta
 
 #[derive(Default)]
 pub(super) struct TableWatch {
-    /// The container of the server and the end of its watch, until the dump has its locks or is known to wait.
+    /// The container of the server and the end of its watch.
     container: Option<(String, Instant)>,
-    has_waited: bool,
-    /// The files of tables and indexes that had data before the dump began. Empty once they are checked.
+    /// The files of tables and indexes that had data before the dump began.
     paths: Vec<PathBuf>,
-    first_output: Option<Instant>,
 }
 
 impl TableWatch {
@@ -42,50 +41,44 @@ impl TableWatch {
             Ok((_, dir)) => blocking(move || Ok(filled_files(&dir)?)).await.unwrap_or_default(),
             Err(_) => Vec::new(),
         };
-        Self { container: container.map(|id| (id, Instant::now() + LOCK_TIME)), paths, ..Self::default() }
+        Self { container: container.map(|id| (id, Instant::now() + LOCK_TIME)), paths }
     }
 
-    /// Looks for a wait while the next output is awaited.
-    pub(super) async fn until<T>(&mut self, output: impl Future<Output = T>) -> T {
-        let watch = async {
-            while let Some((container, _)) = self.container.clone().filter(|(_, end)| Instant::now() < *end) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                if matches!(task_processes::find(container, waits_for_lock).await, Ok(Some(_))) {
-                    self.has_waited = true;
-                    self.container = None;
-                }
-            }
-            std::future::pending().await
+    /// Fails if the dump should be repeated. Returns the doubt about one that was repeated often enough.
+    /// A long dump is judged early, so that its repetition costs little.
+    pub(super) async fn judge(self, job: &Job<'_>, output: &Output) -> Result<Option<String>, Error> {
+        let has_waited = tokio::select! {
+            () = output.begun() => false,
+            () = self.notice_wait() => true,
         };
-        tokio::select! {
-            output = output => output,
-            never = watch => never,
-        }
-    }
-
-    /// Checks a long dump early, so that its repetition costs little.
-    pub(super) async fn observe_output(&mut self, job: &Job<'_>) -> Result<(), Error> {
-        self.container = None;
-        if self.first_output.get_or_insert_with(Instant::now).elapsed() < SETTLE_TIME {
-            return Ok(());
-        }
-        self.check(job).await
-    }
-
-    pub(super) async fn check(&mut self, job: &Job<'_>) -> Result<(), Error> {
-        let paths = std::mem::take(&mut self.paths);
-        let has_waited = std::mem::take(&mut self.has_waited);
-        let has_all_files = paths.is_empty() || blocking(move || Ok(paths.iter().all(|path| is_filled(path)))).await?;
-        if has_all_files && !has_waited {
-            return Ok(());
+        if !has_waited && self.has_all_files(output).await? {
+            return Ok(None);
         }
         if job.count_doubtful_dump() <= MAX_REPETITIONS {
+            // A repetition must not queue for the same lock at once.
+            output.begun().await;
             return Err(Error::passing(PROBLEM));
         }
-        job.doubt_dump(&format!(
-            "{PROBLEM}; that happened in each attempt; if a migration runs, repeat the backup after it"
-        ));
-        Ok(())
+        Ok(Some(format!("{PROBLEM}; that happened in each attempt; if a migration runs, repeat the backup after it")))
+    }
+
+    /// Returns only if the dump waits for a lock.
+    async fn notice_wait(&self) {
+        while let Some((container, _)) = self.container.clone().filter(|(_, end)| Instant::now() < *end) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if matches!(task_processes::find(container, waits_for_lock).await, Ok(Some(_))) {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn has_all_files(self, output: &Output) -> Result<bool, Error> {
+        if self.paths.is_empty() {
+            return Ok(true);
+        }
+        let _ = tokio::time::timeout(SETTLE_TIME, output.ended()).await;
+        blocking(move || Ok(self.paths.iter().all(|path| is_filled(path)))).await
     }
 }
 

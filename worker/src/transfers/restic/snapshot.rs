@@ -9,6 +9,7 @@ use serde::Deserialize;
 use crate::transfers::error::Error;
 
 pub(super) const TAG: &str = "goat";
+pub(in crate::transfers) const DOUBTFUL_TAG: &str = "doubtful";
 pub(super) const SIZE_TAG: &str = "bytes=";
 const CLUSTER_TAG: &str = "cluster=";
 const METHOD_TAG: &str = "method=";
@@ -114,6 +115,10 @@ impl Snapshot {
         self.tags.iter().find_map(|tag| tag.strip_prefix(key)).unwrap_or_default()
     }
 
+    fn has_tag(&self, wanted: &str) -> bool {
+        self.tags.iter().any(|tag| tag == wanted)
+    }
+
     pub fn is_of(&self, transfer: TransferId) -> bool {
         self.value(TRANSFER_TAG).parse() == Ok(transfer)
     }
@@ -165,9 +170,10 @@ impl Snapshot {
             life: self.value(LIFE_TAG).parse().unwrap_or(LifeId::ADOPTED),
             is_dump: self.value(METHOD_TAG) == DUMP_METHOD,
             size_bytes: self.size_bytes(),
-            is_confirmed: self.tags.iter().any(|tag| tag == CONFIRMED_TAG),
-            is_extra: self.tags.iter().any(|tag| tag == EXTRA_TAG),
-            has_other_command: self.tags.iter().any(|tag| tag == OTHER_COMMAND_TAG),
+            is_confirmed: self.has_tag(CONFIRMED_TAG),
+            is_extra: self.has_tag(EXTRA_TAG),
+            is_doubtful: self.has_tag(DOUBTFUL_TAG) && !self.has_tag(CONFIRMED_TAG),
+            has_other_command: self.has_tag(OTHER_COMMAND_TAG),
             command_checksum: self.value(COMMAND_TAG).parse().ok(),
         }
     }
@@ -189,6 +195,7 @@ pub(in crate::transfers) fn describe(snapshots: &[Snapshot]) -> Vec<Backup> {
         size_bytes: stored.size_bytes,
         has_other_command: stored.has_other_command,
         command_checksum: stored.command_checksum,
+        is_doubtful: stored.is_doubtful,
         is_small: catalogue.larger_before(stored).is_some(),
     };
     snapshots.iter().zip(&catalogue.0).map(describe).collect()
