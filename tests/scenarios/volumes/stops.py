@@ -1,5 +1,6 @@
 """A service that is healthy before a backup or a move is healthy after it, with its data."""
 
+import contextlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -78,6 +79,20 @@ def test_a_backup_does_not_drop_an_anonymous_volume(cluster: Cluster, directory:
     cluster.goatctl("exec", "db.1", "touch", "/rows/row")
     expect(cluster.refusal(*backup(directory, "--stop")), "would lose its anonymous volume", "--pause")
     assert cluster.goatctl("exec", "db.1", "ls", "/rows") == "row\n"
+
+
+def test_the_volumes_of_an_image_are_guarded_next_to_many_other_images(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("last-by-name", "/a", "/b", "/c", "/d", "/rows/")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    home = cluster.node_of("data")
+    with contextlib.ExitStack() as stack:
+        for number in range(50):
+            cluster.docker(home, f"/images/{SHELL}/tag?repo=filler&tag={number}", "-X", "POST")
+            stack.callback(cluster.docker, home, f"/images/filler:{number}", "-X", "DELETE")
+        cluster.goatctl("service", "update", "db", "--image", "last-by-name", "--no-resolve-image", "--monitor", "0")
+        wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr)
+        cluster.goatctl("exec", "db.1", "touch", "/rows/row")
+        expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
 
 
 def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluster: Cluster, directory: Path) -> None:

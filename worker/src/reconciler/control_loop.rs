@@ -7,6 +7,7 @@ mod policies;
 mod task_table;
 mod tombstones;
 mod tracked;
+mod used_images;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -122,16 +123,21 @@ impl Reconciler {
             Command::AssignAll(assignments) => {
                 let all = assignments.into_iter().map(|assignment| (assignment.meta.task, assignment)).collect();
                 self.assigned = Some(all);
+                used_images::report(self);
                 self.mark_all_changed();
                 adoption::replace_unreachable(self);
             }
             Command::AssignChanges { set, removed } => {
+                let has_new_image = used_images::has_new(self, &set);
                 let assigned = self.assigned.get_or_insert_default();
                 self.tracked.mark_changed(removed.iter().copied().chain(set.iter().map(|set| set.meta.task)));
                 for task in removed {
                     assigned.remove(&task);
                 }
                 assigned.extend(set.into_iter().map(|assignment| (assignment.meta.task, assignment)));
+                if has_new_image {
+                    used_images::report(self);
+                }
             }
             Command::ListTasks(reply) => {
                 let _ = reply.send(self.tracked.values().map(TrackedTask::snapshot).collect());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use goat_core::model::node::DISK_PRESSURE;
 use goat_core::model::node::{NETWORK_UNAVAILABLE, RUNTIME_DOWN, WATCHDOG_DOWN};
-use goat_core::model::validate::node::largest_images;
+use goat_core::model::validate::node::used_and_largest_images;
 use goat_core::model::{Driver, ImageInfo, Inventory, Resources, default_task_limit};
 use procfs::Current;
 use tokio::sync::watch;
@@ -42,6 +42,8 @@ pub struct NodeHealth {
     pub is_network_unavailable: bool,
     /// Incremented when images may have changed.
     pub images_version: u64,
+    /// The images of the assigned tasks, as the runtime lists them.
+    pub used_images: BTreeSet<String>,
     /// Number of tasks that have failed because the disk was full.
     pub disk_full_failures: u64,
 }
@@ -170,7 +172,7 @@ impl Collector {
             total,
             max_tasks: advertised.max_tasks.unwrap_or_else(|| default_task_limit(total)),
             drivers: self.queries.runtimes.iter().map(|runtime| runtime.driver()).collect(),
-            images,
+            images: used_and_largest_images(images, &self.health.borrow().used_images),
             disk_free_bytes: self.reported_free_bytes,
             agent_version: env!("CARGO_PKG_VERSION").into(),
             agent_address: self.agent_address.clone(),
@@ -262,7 +264,7 @@ impl RuntimeQueries {
                 }
             }
         }
-        self.answers.send_modify(|answers| answers.images = largest_images(images));
+        self.answers.send_modify(|answers| answers.images = images);
     }
 }
 

@@ -2,7 +2,8 @@
 //! each registration and inventory. `apply` does not check these limits, because rows of earlier versions may exceed
 //! them.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Invalid, ensure, ensure_within};
 use crate::model::{ImageInfo, Inventory, MAX_NODE_TASKS};
@@ -28,8 +29,8 @@ pub const MAX_IMAGES: usize = 50;
 /// Maximum length of an image reference, including its digest.
 pub const MAX_IMAGE_REFERENCE_BYTES: usize = 512;
 /// Maximum number of an image's volumes that a node reports, and the maximum length of their paths.
-pub const MAX_IMAGE_VOLUMES: usize = 4;
-pub const MAX_IMAGE_VOLUME_BYTES: usize = 64;
+pub const MAX_IMAGE_VOLUMES: usize = 16;
+pub const MAX_IMAGE_VOLUME_BYTES: usize = 128;
 
 fn at_most(field: &'static str, what: &str, bytes: usize, max_bytes: usize) -> Result<(), Invalid> {
     ensure(bytes <= max_bytes, field, || {
@@ -87,7 +88,12 @@ pub fn validate_inventory(inventory: &Inventory) -> Result<(), Invalid> {
 
 /// Returns the images that a node reports: the [`MAX_IMAGES`] largest, which take the longest to pull. Omits references
 /// longer than [`MAX_IMAGE_REFERENCE_BYTES`], because no service can use them.
-pub fn largest_images(mut images: Vec<ImageInfo>) -> Vec<ImageInfo> {
+pub fn largest_images(images: Vec<ImageInfo>) -> Vec<ImageInfo> {
+    used_and_largest_images(images, &BTreeSet::new())
+}
+
+/// Like [`largest_images`], but begins with the references that tasks use. The guards of the volumes that those declare need them.
+pub fn used_and_largest_images(mut images: Vec<ImageInfo>, used: &BTreeSet<String>) -> Vec<ImageInfo> {
     images.retain(|image| image.reference.len() <= MAX_IMAGE_REFERENCE_BYTES);
     for image in &mut images {
         image.volumes.retain(|path| path.len() <= MAX_IMAGE_VOLUME_BYTES);
@@ -95,7 +101,11 @@ pub fn largest_images(mut images: Vec<ImageInfo>) -> Vec<ImageInfo> {
     }
     if images.len() > MAX_IMAGES {
         // Ties are broken by reference, so that the same images are selected each time.
-        images.sort_by(|a, b| b.size_bytes.cmp(&a.size_bytes).then_with(|| a.reference.cmp(&b.reference)));
+        images.sort_by_cached_key(|image| {
+            let is_used = used.contains(&image.reference);
+            let may_have_data = is_used && !image.volumes.is_empty();
+            (Reverse((may_have_data, is_used, image.size_bytes)), image.reference.clone())
+        });
         images.truncate(MAX_IMAGES);
     }
     images
@@ -149,6 +159,21 @@ mod tests {
         let long =
             ImageInfo { reference: "x".repeat(MAX_IMAGE_REFERENCE_BYTES + 1), size_bytes: 1, volumes: Vec::new() };
         assert_eq!(largest_images(vec![long, image(1)]), [image(1)]);
+    }
+
+    #[test]
+    fn the_images_of_tasks_come_before_larger_ones() {
+        let image = |size_bytes: u64| ImageInfo {
+            reference: format!("image:{size_bytes}"),
+            size_bytes,
+            volumes: Vec::from_iter((size_bytes == 0).then(|| "/data".to_owned())),
+        };
+        let kept = |used: std::ops::Range<u64>| -> Vec<u64> {
+            let used = used.map(|size_bytes| image(size_bytes).reference).collect();
+            used_and_largest_images((0..200).map(image).collect(), &used).iter().map(|it| it.size_bytes).collect()
+        };
+        assert_eq!(kept(1..3)[..3], [2, 1, 199]);
+        assert_eq!(kept(0..100)[..3], [0, 99, 98]);
     }
 
     #[test]

@@ -34,9 +34,6 @@ use crate::images::Images;
 use pulled_images::PulledImages;
 use registry_credentials::RegistryCredentials;
 
-/// Maximum number of reported images. Schedulers only need those in use, and the size of the message is limited.
-const MAX_IMAGES: usize = 500;
-
 /// The daemon that pulls images, and the credentials that it needs for that.
 #[derive(Debug, Clone)]
 pub(super) struct ImageSource {
@@ -234,7 +231,6 @@ pub(super) async fn list(client: &Docker, declared: &DeclaredVolumes) -> Result<
         })
         .collect();
     images.sort_by(|a, b| a.reference.cmp(&b.reference));
-    images.truncate(MAX_IMAGES);
     Ok(images)
 }
 

@@ -1,6 +1,7 @@
 //! The volumes that images declare. Docker's list of images lacks them, so each image is inspected once.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bollard::Docker;
@@ -27,12 +28,26 @@ impl DeclaredVolumes {
             } else if Instant::now() < deadline
                 && let Ok(image) = with_timeout(timeouts::INSPECT, client.inspect_image(&id)).await
             {
-                let mut paths = image.config.and_then(|config| config.volumes).unwrap_or_default();
-                paths.sort();
-                present.insert(id, paths);
+                present.insert(id, as_mounted(&image.config.and_then(|config| config.volumes).unwrap_or_default()));
             }
         }
         self.0.lock().clone_from(&present);
         present
+    }
+}
+
+/// Returns the paths in order, and as Docker lists them among the mounts of a container.
+fn as_mounted(declared: &[String]) -> Vec<String> {
+    let cleaned = declared.iter().map(|path| PathBuf::from_iter(Path::new(path).components()).display().to_string());
+    BTreeSet::from_iter(cleaned).into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spellings_of_one_path_are_one_volume() {
+        assert_eq!(as_mounted(&["/data/", "/var//lib/./db", "/data"].map(String::from)), ["/data", "/var/lib/db"]);
     }
 }
