@@ -16,7 +16,12 @@ const FAILURE_BACKOFF_MS: u64 = 1_800_000;
 /// Returns the time of the schedule whose backup should start now.
 pub(super) fn due_at_ms(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<u64> {
     let due_at_ms = row.due_at_ms(now_ms).or_else(|| second_attempt(state, row, now_ms))?;
-    (!is_backing_off(state, row, now_ms)).then_some(due_at_ms)
+    (!is_backing_off(state, row, now_ms) && !awaits_end_of_freeze(state, row)).then_some(due_at_ms)
+}
+
+/// Whether a schedule that stops tasks waits for an announced outage of the managers. Only a leader starts those tasks again.
+fn awaits_end_of_freeze(state: &State, row: &VolumeBackups) -> bool {
+    row.settings.method == BackupMethod::Stop && state.freeze().is_some_and(|freeze| !freeze.stopped)
 }
 
 /// Whether a schedule that stops or pauses tasks waits after a slow failure. A store that hangs would otherwise keep them down.

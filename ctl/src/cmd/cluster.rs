@@ -10,7 +10,7 @@ use goat_proto::v1::{self, FreezeRequest, UpgradeClusterRequest};
 use serde_json::json;
 
 use super::manager;
-use super::{node, node_removal};
+use super::{node, node_removal, volume};
 use crate::cli::{DrainFlags, JoinRole, SettingsFlags, WaitFlags};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -36,6 +36,9 @@ pub async fn freeze(context: &CommandContext, length: Option<Duration>) -> Resul
     let stop = length.is_none();
     let request = FreezeRequest { request_id: new_request_id(), for_ms, stop };
     let reply = client.unary(request, Control::freeze).await?;
+    if !stop {
+        volume::transfer::warn_before_outage(context).await;
+    }
     let until = local_time(reply.until_ms);
     let line = match stop {
         true => format!(

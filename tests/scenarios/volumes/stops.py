@@ -74,6 +74,16 @@ def test_a_move_stops_nothing_if_the_target_cannot_create_the_container(cluster:
     wait_until("the target has no volume", lambda: cluster.docker_volumes(target) == [])
 
 
+def test_a_freeze_names_a_running_backup(cluster: Cluster, directory: Path) -> None:
+    create_db(cluster)
+    cluster.goatctl(*backup(directory, "--pause"))
+    with locked(directory / "store"):
+        cluster.goatctl(*backup(directory, "--stop", "--detach"))
+        warnings = cluster.attempt("cluster", "freeze", "--for", "1s").stderr
+        cluster.goatctl("volume", "cancel", "data")
+    expect(warnings, "the backup of data has not ended")
+
+
 def test_a_backup_does_not_drop_an_anonymous_volume(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", "type=volume,target=/rows")
     cluster.goatctl("exec", "db.1", "touch", "/rows/row")

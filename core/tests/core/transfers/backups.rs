@@ -72,6 +72,18 @@ fn one_backup_stands_for_all_missed_times_whatever_leaders_propose() {
 }
 
 #[test]
+fn a_schedule_stops_no_task_during_a_freeze() {
+    for (method, waits) in [(BackupMethod::Stop, true), (BackupMethod::Pause, false)] {
+        let mut leader = with_schedule(method);
+        leader.done(Action::Freeze { duration_ms: 2 * HOUR_MS });
+        leader.advance_clock(HOUR_MS);
+        assert_eq!(plan_timed(&leader.state, leader.now_ms, TRANSFER).is_none(), waits);
+        leader.done(Action::StopFreeze);
+        assert!(plan_timed(&leader.state, leader.now_ms, TRANSFER).is_some(), "it has stayed due");
+    }
+}
+
+#[test]
 fn stopped_tasks_start_again_before_old_backups_are_deleted_and_after_a_failure() {
     for result in [Ok(()), Err("the store is full".to_owned())] {
         let mut leader = with_schedule(BackupMethod::Stop);

@@ -345,6 +345,18 @@ async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
     Ok(context.client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
 }
 
+/// Names the transfers that an outage of the managers would hold up. An older manager has none.
+pub async fn warn_before_outage(context: &CommandContext) {
+    for transfer in list(context).await.unwrap_or_default().iter().filter(|it| is_active(it)) {
+        print_stderr(&format!(
+            "warning: the {} of {} has not ended, and tasks that it stops do not start again without a leader; wait for its end in \
+             `goatctl volume transfers` before you stop managers",
+            transfer.kind,
+            transfer.volumes.join(", ")
+        ));
+    }
+}
+
 /// Repeats the warnings of the last backups of these volumes. Nobody has seen those of a schedule.
 pub(super) async fn print_backup_warnings(context: &CommandContext, names: &[&str]) {
     // The list of backups is of use without them.
