@@ -119,9 +119,9 @@ async fn receive(
     if warnings.contains("Cannot ") {
         job.warn(&warnings);
     }
-    if dir.join("_data").is_dir() && dir.read_dir()?.nth(1).is_none() {
+    if is_around_data(dir)? {
         return Err(Error::permanent(
-            "all files are in the directory _data, as restic restores them; import _data itself, or put any file next to it",
+            "all files are in the directory _data, as Docker and restic keep them; import _data itself, or put any file next to it",
         ));
     }
     let root = dir.to_owned();
@@ -137,6 +137,20 @@ async fn receive(
         blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;
     }
     blocking(move || Ok(tree.sync()?)).await
+}
+
+/// Whether a directory is the one in which Docker keeps a volume: it has `_data`, and at most the records of Docker and GOAT.
+fn is_around_data(dir: &Path) -> std::io::Result<bool> {
+    if !dir.join("_data").is_dir() {
+        return Ok(false);
+    }
+    for entry in dir.read_dir()? {
+        let name = entry?.file_name();
+        if name != "_data" && name != "opts.json" && !name.as_encoded_bytes().starts_with(b"goat-") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns why tasks may be unable to use the imported files.
@@ -187,6 +201,17 @@ async fn pass_archive(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_records_next_to_a_volume_are_no_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        assert_eq!(is_around_data(dir.path()).ok(), Some(false));
+        std::fs::create_dir(dir.path().join("_data")).expect("created");
+        for (name, is_around) in [("opts.json", true), ("goat-use.json", true), ("index.md", false)] {
+            std::fs::write(dir.path().join(name), "").expect("written");
+            assert_eq!(is_around_data(dir.path()).ok(), Some(is_around), "{name}");
+        }
+    }
 
     #[tokio::test]
     async fn an_archive_is_complete_only_with_its_end() {
