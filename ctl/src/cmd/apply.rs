@@ -213,7 +213,10 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
     );
     lines.extend(additions.networks.iter().map(|network| format!("  + network {}", network.name)));
     lines.extend(additions.files.iter().map(|versions::NewFile { file, .. }| match &file.path {
-        Some(path) => format!("  + files {path}: sent with the revision"),
+        Some(path) if stack.sent_directories.iter().any(|it| it.path == *path) => {
+            format!("  + files {path}: sent with the revision")
+        }
+        Some(path) => format!("  + files {path}: sent with the revision, and mounted read-only"),
         None => format!("  + {} {}", file.kind, file.name),
     }));
     for (name, path) in &stack.directories {

@@ -19,7 +19,14 @@ pub fn share_volumes(drafts: &mut [PartialService<'_>]) {
             let text = item.text().unwrap_or_default();
             let (key, mode) = text.split_once(':').unwrap_or((&text, ""));
             match drafts.iter().position(|other| other.key == key) {
-                Some(from) => wishes.push((from, to, mode == "ro")),
+                Some(from) => {
+                    if !has_volumes(&drafts[from]) {
+                        item.warn(format!(
+                            "shares no volume that only the image of {key} declares; if you need one, add its path to the `volumes` of {key}"
+                        ));
+                    }
+                    wishes.push((from, to, mode == "ro"));
+                }
                 None => item.error("expected another service of the project; share other data as a named volume"),
             }
         }
@@ -37,6 +44,12 @@ pub fn share_volumes(drafts: &mut [PartialService<'_>]) {
         }
         draft.dependencies.entry(source.spec.name).or_insert(DependencyCondition::Created);
     }
+}
+
+/// Whether the file gives a service a volume, and not only paths. Otherwise `volumes_from` may be meant for those of its image.
+fn has_volumes(draft: &PartialService<'_>) -> bool {
+    let is_volume = |mount: &v1::Mount| mount.tmpfs.is_none() && !mount.source.starts_with('/');
+    draft.spec.mounts.iter().any(is_volume) || draft.field.get("volumes_from").is_some()
 }
 
 /// Applies shared namespaces, further names, and the default of `restart`.

@@ -80,6 +80,16 @@ fn a_volume_has_the_name_of_compose_unless_it_exists_under_the_earlier_one() {
 }
 
 #[test]
+fn volumes_that_only_an_image_may_declare_are_not_left_out_in_silence() {
+    for (volumes, is_warned) in [("[]", true), ("['/etc/hosts:/etc/hosts:ro']", true), ("[/data]", false)] {
+        let (_, warnings) = loaded(&format!(
+            "services: {{a: {{image: 'a:1', volumes: {volumes}}}, b: {{image: 'b:1', volumes_from: [a]}}}}"
+        ));
+        assert_eq!(warnings.concat().contains("add its path to the `volumes` of a"), is_warned, "{volumes}");
+    }
+}
+
+#[test]
 fn services_refer_to_each_other() {
     let (stack, warnings) = loaded(
         "networks: {}
