@@ -356,6 +356,23 @@ def test_the_store_remembers_which_dumps_are_doubtful(cluster: Cluster, project:
     expect(restore.stderr, "may not bring all data back", f"--backup {sound['id'][:8]}")
 
 
+def test_a_new_subpath_has_the_files_and_the_owner_of_the_image(cluster: Cluster, project: Project, directory: Path) -> None:
+    shipped = directory / "shipped"
+    shipped.mkdir()
+    (shipped / "settings").write_text("default")
+    os.chown(shipped, 1000, 1000)
+    cluster.add_image("shipping", [shipped])
+
+    def part(subpath: str, **options: object) -> dict[str, object]:
+        mount = {"type": "volume", "source": "data", "target": str(shipped), "volume": {"subpath": subpath, **options}}
+        return service(mount, image="shipping", user="1000")
+
+    project.write({"filled": part("a/b"), "empty": part("c", nocopy=True)}, volumes=VOLUMES)
+    project.apply()
+    assert project.inside("filled", f"touch {shipped}/new && cat {shipped}/settings") == "default"
+    assert project.inside("empty", f"ls {shipped}") == ""
+
+
 def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
     project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
     project.apply()

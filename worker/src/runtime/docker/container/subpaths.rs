@@ -10,7 +10,7 @@ use goat_core::model::{self, FailureReason, ServiceFile};
 use tar::EntryType;
 
 use super::inspect;
-use super::volume_access::{HEADER_BYTES, Location, VolumeAccess};
+use super::volume_access::{HEADER_BYTES, Location, VolumeAccess, is_directory};
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::{Error, VolumeData};
 use crate::task::StartRequest;
@@ -35,7 +35,7 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
         let seed = request.spec.files.iter().find(|file| file.is_archive && file.target == mount.target);
         let opened = location.open(runtime).await?;
         let prepared = async {
-            create_directory(&opened.access, Path::new(&mount.subpath), seed).await?;
+            create_directory(&opened.access, mount, seed).await?;
             inspect::inspect_raw(runtime, opened.access.container()).await
         };
         let inspected = prepared.await;
@@ -46,28 +46,37 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
 }
 
 /// A new directory gets the owner and the mode of its seed at once. Later, an inherited owner would look like the work of a task.
-async fn create_directory(access: &VolumeAccess<'_>, subpath: &Path, seed: Option<&ServiceFile>) -> Result<(), Error> {
+/// Without a seed, it becomes a copy of the image's directory, as with Docker 26.
+async fn create_directory(
+    access: &VolumeAccess<'_>,
+    mount: &model::Mount,
+    seed: Option<&ServiceFile>,
+) -> Result<(), Error> {
+    let subpath = Path::new(&mount.subpath);
+    let may_copy = seed.is_none() && !mount.volume.as_ref().is_some_and(|volume| volume.no_copy);
     let mut path = PathBuf::new();
     for name in subpath {
         path.push(name);
-        let Some(tree) = access.read(&path, HEADER_BYTES).await? else {
-            // A task that may write the volume must be able to write this part of it.
-            let parent = access.entry_of(path.parent().unwrap_or(Path::new(""))).await?;
-            let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
-            let header = match seed.filter(|_| path == subpath) {
-                Some(seed) => {
-                    archive::header(EntryType::Directory, (seed.user_id.into(), seed.group_id.into()), seed.mode)
-                }
-                None => archive::header(EntryType::Directory, owner.unwrap_or((0, 0)), 0o755),
-            };
-            access.write(vec![Entry { path: path.clone(), header, data: Vec::new() }]).await?;
+        if let Some(tree) = access.read(&path, HEADER_BYTES).await? {
+            if !tree.entries.first().is_some_and(is_directory) {
+                let path = path.display();
+                return Err(access.failed(format!(
+                    "{path} is a file or a link, and a subpath must be a directory; mount the directory around it"
+                )));
+            }
             continue;
-        };
-        if !tree.entries.first().is_some_and(|entry| entry.header.entry_type().is_dir()) {
-            let problem =
-                format!("{} is a file or a link, and only a directory can be mounted; delete it", path.display());
-            return Err(access.failed(problem));
         }
+        if path == subpath && may_copy && access.copy_from_image(&mount.target, subpath).await? {
+            continue;
+        }
+        // A task that may write the volume must be able to write this part of it.
+        let parent = access.entry_of(path.parent().unwrap_or(Path::new(""))).await?;
+        let owner = parent.and_then(|entry| entry.header.uid().ok().zip(entry.header.gid().ok()));
+        let header = match seed.filter(|_| path == subpath) {
+            Some(seed) => archive::header(EntryType::Directory, (seed.user_id.into(), seed.group_id.into()), seed.mode),
+            None => archive::header(EntryType::Directory, owner.unwrap_or((0, 0)), 0o755),
+        };
+        access.write(vec![Entry { path: path.clone(), header, data: Vec::new() }]).await?;
     }
     Ok(())
 }

@@ -35,6 +35,8 @@ use crate::task::archive::{self, Entry};
 const MOUNT_POINT: &str = "/goat-volume";
 /// Enough for the header of an entry with a long name and a long target.
 pub(super) const HEADER_BYTES: usize = 16 << 10;
+/// Limit of the files that a new subpath gets from the image. They pass through the agent's memory.
+const MAX_COPIED_BYTES: usize = 64 << 20;
 /// A sync also waits for the writes of other programs, while the service may have no task.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -205,7 +207,25 @@ impl VolumeAccess<'_> {
 
     /// Returns about `max_bytes` of a file, a link or a directory; `None` if the path does not exist.
     pub(super) async fn read(&self, path: &Path, max_bytes: usize) -> Result<Option<Tree>, Error> {
-        let absolute = Path::new("/").join(self.inner_path(path));
+        self.read_as(&Path::new("/").join(self.inner_path(path)), path, max_bytes).await
+    }
+
+    /// Creates a directory as a copy of one of the image. Returns `false` if the image has none at that path.
+    pub(super) async fn copy_from_image(&self, source: &str, dir: &Path) -> Result<bool, Error> {
+        let tree = self.read_as(Path::new(source), dir, MAX_COPIED_BYTES).await?;
+        let Some(tree) = tree.filter(|tree| tree.entries.first().is_some_and(is_directory)) else { return Ok(false) };
+        if !tree.is_complete {
+            return Err(self.failed(format!(
+                "the new subpath {dir:?} cannot get the files of the image at {source:?}, which have more than {} MiB, a hard link or \
+                 a special file; mount the whole volume, or set `nocopy`",
+                MAX_COPIED_BYTES >> 20
+            )));
+        }
+        self.write(tree.entries).await.map(|()| true)
+    }
+
+    /// Reads a path of the container, and names its entries as those of `path`.
+    async fn read_as(&self, absolute: &Path, path: &Path, max_bytes: usize) -> Result<Option<Tree>, Error> {
         let options = query::DownloadFromContainerOptionsBuilder::default().path(&absolute.to_string_lossy()).build();
         let client = self.runtime.client()?;
         let download = async {
@@ -301,6 +321,10 @@ fn unlink(dir: &Path, path: &Path) -> io::Result<()> {
         Ok(()) | Err(Errno::NOENT | Errno::NOTEMPTY) => Ok(()),
         Err(error) => Err(error.into()),
     }
+}
+
+pub(super) fn is_directory(entry: &Entry) -> bool {
+    entry.header.entry_type().is_dir()
 }
 
 /// Whether a relative path stays in its directory.
