@@ -81,9 +81,18 @@ pub async fn warn(client: &Client, before: &ServiceSpec, spec: &ServiceSpec) {
     let others = present_specs(client).await.unwrap_or_default();
     for rivals in find(client, Some(before), spec, &others).await.unwrap_or_default() {
         let is_one_stack = spec.stack().is_some() && spec.stack() == rivals.other.stack();
+        if is_one_stack && are_roles_of_one_program(spec, rivals.other) {
+            continue;
+        }
         let exception = if is_one_stack { "your Compose file has both" } else { "they can share it" };
         print_stderr(&format!("warning: {rivals}; unless {exception}, stop one of them now"));
     }
+}
+
+/// Whether two services run one image with different commands, as a web server and its worker do, and a renamed service does not.
+fn are_roles_of_one_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    let is_built = |spec: &ServiceSpec| spec.image == spec.name;
+    (a.image == b.image || (is_built(a) && is_built(b))) && (a.command != b.command || a.args != b.args)
 }
 
 /// Returns the mounts through which a service begins to write. Without tasks, it writes nothing.
@@ -99,4 +108,21 @@ fn writer_on_server<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Moun
     let is_remote = |device: &String| device.contains(":/") || device.starts_with("//");
     let wanted = other.volume.as_ref().filter(|volume| volume.options.get("device").is_some_and(is_remote))?;
     exclusive_mounts(spec).find(|mount| mount.volume.as_ref().is_some_and(|volume| volume.options == wanted.options))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_worker_is_no_rival_of_its_web_server() {
+        let spec = |image: &str, word: &str| ServiceSpec {
+            image: image.into(),
+            args: vec![word.into()],
+            ..ServiceSpec::default()
+        };
+        let web = spec("app:1", "serve");
+        let others = [spec("app:1", "work"), spec("app:1", "serve"), spec("app:2", "--fast")];
+        assert_eq!(others.map(|other| are_roles_of_one_program(&web, &other)), [true, false, false]);
+    }
 }
