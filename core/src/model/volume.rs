@@ -203,7 +203,7 @@ pub fn is_anonymous(mount: &Mount) -> bool {
 }
 
 /// Whether a task can write data through the mount that a later task of its service would find.
-fn holds_data(mount: &Mount) -> bool {
+pub fn holds_data(mount: &Mount) -> bool {
     let is_memory =
         mount.volume.as_ref().and_then(|volume| volume.options.get("type")).is_some_and(|kind| kind == "tmpfs");
     !(mount.read_only || mount.source.is_empty() || is_memory || is_system_path(&mount.source) || is_of_one_task(mount))

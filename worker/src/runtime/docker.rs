@@ -7,6 +7,7 @@
 mod compose_writers;
 pub(crate) mod container;
 mod daemon;
+mod disks;
 mod events;
 mod exec;
 mod former_users;
@@ -98,6 +99,7 @@ pub struct DockerRuntime {
     program: PathBuf,
     volumes: volumes::VolumeMonitor,
     volume_locks: volume_access::VolumeLocks,
+    disks: Arc<disks::Disks>,
     containerd_root: PathBuf,
     pushed_images: Images,
     followers: followers::Followers,
@@ -130,6 +132,7 @@ impl DockerRuntime {
             program: "/proc/self/exe".into(),
             volumes: volumes::VolumeMonitor::default(),
             volume_locks: volume_access::VolumeLocks::default(),
+            disks: Arc::new(disks::Disks::open(root.join("disks.json"))),
             containerd_root: CONTAINERD_ROOT.into(),
             pushed_images: Images::default(),
             followers: followers::Followers::default(),

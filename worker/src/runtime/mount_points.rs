@@ -1,7 +1,7 @@
 //! Finds the file systems that a person has mounted inside a volume. A deletion of its files would descend into them.
 
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const TABLE: &str = "/proc/self/mounts";
 
@@ -23,6 +23,13 @@ pub(crate) fn is_mount_point(dir: &Path) -> bool {
     let Ok(dir) = dir.canonicalize() else { return false };
     let wanted = escaped(&dir);
     std::fs::read(TABLE).is_ok_and(|table| points(&table).any(|point| point == wanted.as_slice()))
+}
+
+/// Returns the mount point of the file system that has a path; `None` for that of the root, and if the agent cannot see the path.
+pub(crate) fn mount_point_of(path: &Path) -> Option<PathBuf> {
+    let table = std::fs::read(TABLE).ok()?;
+    let is_mounted = |dir: &&Path| dir.parent().is_some() && points(&table).any(|point| point == escaped(dir));
+    path.canonicalize().ok()?.ancestors().find(is_mounted).map(Path::to_owned)
 }
 
 fn points(table: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -21,6 +21,7 @@ use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
+use super::disks::Disks;
 use super::volume_records::{self, has_data};
 use super::{DockerRuntime, compose_writers};
 use crate::runtime::Error;
@@ -106,18 +107,12 @@ pub(super) fn paths_label(request: &StartRequest) -> Option<(String, String)> {
 /// Checks that the task finds its data, and that no container of this machine's former identity still writes it.
 pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for RequiredData { source, node, is_marked } in &request.required_data {
-        let service = &request.meta.service;
         let problem = if source.starts_with('/') {
             let path = source.clone();
             if tokio::task::spawn_blocking(move || has_data(Path::new(&path))).await.ok().flatten() != Some(false) {
                 continue;
             }
-            // The option would untie the service from its other data, too.
-            let way = if volume::binding_mounts(&request.spec).chain(volume::path_mounts(&request.spec)).count() > 1 {
-                "create any file in that path".into()
-            } else {
-                format!("`goatctl service update {service} --allow-empty-volumes`")
-            };
+            let way = way_to_empty_start(request);
             format!(
                 "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: {way}"
             )
@@ -139,6 +134,16 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
     check_devices(runtime, request).await?;
     compose_writers::check(runtime, request).await?;
     check_former_writers(runtime, request).await
+}
+
+/// Returns how a user lets a task start with an empty path.
+pub(super) fn way_to_empty_start(request: &StartRequest) -> String {
+    // The option would untie the service from its other data, too.
+    if volume::binding_mounts(&request.spec).chain(volume::path_mounts(&request.spec)).count() > 1 {
+        "create any file in that path".into()
+    } else {
+        format!("`goatctl service update {} --allow-empty-volumes`", request.meta.service)
+    }
 }
 
 /// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.
@@ -194,7 +199,7 @@ async fn check_former_writers(runtime: &DockerRuntime, request: &StartRequest) -
 
 /// Keeps the report up to date. Never returns.
 pub(super) async fn watch(runtime: &DockerRuntime) {
-    tokio::join!(watch_volumes(runtime), watch_paths(&runtime.volumes));
+    tokio::join!(watch_volumes(runtime), watch_paths(&runtime.volumes, &runtime.disks));
 }
 
 async fn watch_volumes(runtime: &DockerRuntime) {
@@ -307,7 +312,7 @@ pub(super) async fn list_volumes(
 }
 
 /// A path on a server that hangs stops this loop, so that it blocks at most one thread.
-async fn watch_paths(monitor: &VolumeMonitor) {
+async fn watch_paths(monitor: &VolumeMonitor, disks: &Arc<Disks>) {
     let mut records = monitor.paths.subscribe();
     // Whether each path has data, and when to check it again.
     let mut checked: BTreeMap<String, (Option<bool>, Instant)> = BTreeMap::new();
@@ -318,7 +323,11 @@ async fn watch_paths(monitor: &VolumeMonitor) {
             let Some((path, _)) = split_path_record(&record) else { continue };
             if checked.get(&record).is_none_or(|(_, due)| *due <= Instant::now()) {
                 let path = Path::new(path).to_owned();
-                let has_data = tokio::task::spawn_blocking(move || has_data(&path)).await.ok().flatten();
+                let disks = disks.clone();
+                // The managers must go on knowing the data on a disk that is not mounted.
+                let examine =
+                    move || has_data(&path).filter(|has_data| *has_data || disks.missing_disk(&path).is_none());
+                let has_data = tokio::task::spawn_blocking(examine).await.ok().flatten();
                 let interval = if has_data == Some(false) { EMPTY_PATH_INTERVAL } else { USED_PATH_INTERVAL };
                 checked.insert(record, (has_data, Instant::now() + interval));
             }

@@ -19,6 +19,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     let name = container::name(request);
     volumes::check(runtime, request).await?;
     let existing = volume_records::inspect_all(runtime, request).await?;
+    runtime.disks.check(request, &existing).await?;
     volume_records::begin_lives(runtime, request, &existing).await;
     if request.is_trial() {
         ports::check_are_free(runtime, request).await?;

@@ -11,6 +11,7 @@ use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts::{self, call_if_exists, with_timeout};
+use crate::runtime::docker::volume_records::bound_directory;
 use crate::task::StartRequest;
 
 /// Implements `Runtime::resumed_image`. Prefers the spec's name to the id, since `docker ps` shows it.
@@ -61,8 +62,7 @@ pub(super) async fn check_paths(runtime: &DockerRuntime, request: &StartRequest)
 
 /// Returns the device in the options of a local volume, if it is a path of the node.
 fn device_path(options: &HashMap<String, String>) -> Option<&String> {
-    let is_bind = options.get("o").is_some_and(|flags| flags.split(',').any(|flag| matches!(flag, "bind" | "rbind")));
-    options.get("device").filter(|device| device.starts_with(if is_bind { "/" } else { "/dev/" }))
+    bound_directory(|key| options.get(key)).or(options.get("device").filter(|device| device.starts_with("/dev/")))
 }
 
 /// Asks the daemon, which may see other files than the agent. It checks the source of a bind mount when it creates a container.

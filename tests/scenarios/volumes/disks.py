@@ -1,0 +1,77 @@
+"""A task does not start on the empty directory below a disk that is not mounted."""
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import SHELL, Cluster, started_cluster
+from support.programs import run
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker]
+
+# Like a database, it initializes an empty directory.
+DATABASE = "[ -e /data/db ] || echo none >/data/db"
+MOUNTS = {
+    "path": "{dir}:/data",
+    "bound volume": "type=volume,source=data,target=/data,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={dir}",
+}
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with started_cluster(programs, "--daemons", "--managers", "1") as cluster:
+        cluster.add_image(SHELL)
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Cluster:
+    return shared_cluster.reset()
+
+
+@contextlib.contextmanager
+def mounted(disk: Path, point: Path) -> Iterator[None]:
+    run("mount", "--bind", disk, point)
+    try:
+        yield
+    finally:
+        run("umount", "--lazy", point)
+
+
+def rows(cluster: Cluster) -> str:
+    return wait_until("db answers", lambda: cluster.goatctl("exec", "db.1", "cat", "/data/db")).strip()
+
+
+def start_without_disk(cluster: Cluster, directory: Path, mount: str) -> None:
+    """Lets db write on `disk`, and then restarts it and its agent while nothing is mounted at `point`."""
+    for name in ("disk", "point"):
+        (directory / name / "db").mkdir(parents=True)
+    with mounted(directory / "disk", directory / "point"):
+        cluster.create_container_service("db", DATABASE, "--mount", mount.format(dir=directory / "point/db"), "--constraint", "node.name==w1")
+        assert rows(cluster) == "none"
+        (directory / "disk/db/db").write_text("rows")
+        cluster.goatctl("service", "scale", "db", 0)
+    cluster.testcluster("restart", "w1")
+    cluster.goatctl("service", "scale", "db", 1, "--detach")
+
+    def has_ended_or_started() -> bool:
+        return bool(cluster.running("db")) or "which is not mounted" in str(cluster.read("service", "ps", "db", "--all"))
+
+    wait_until("a task has tried to start", has_ended_or_started)
+    assert list((directory / "point/db").iterdir()) == [] and not cluster.running("db")
+
+
+@pytest.mark.parametrize("kind", MOUNTS)
+def test_a_task_waits_for_its_disk(cluster: Cluster, directory: Path, kind: str) -> None:
+    start_without_disk(cluster, directory, MOUNTS[kind])
+    with mounted(directory / "disk", directory / "point"):
+        assert rows(cluster) == "rows"
+        cluster.remove_services()
+
+
+def test_a_user_can_give_up_the_disk(cluster: Cluster, directory: Path) -> None:
+    start_without_disk(cluster, directory, MOUNTS["path"])
+    cluster.goatctl("service", "update", "db", "--allow-empty-volumes", "--monitor", "0")
+    assert rows(cluster) == "none"
