@@ -182,22 +182,52 @@ def test_no_task_stops_for_a_locked_store_and_a_left_lock_is_removed(cluster: Cl
     wait_for_writer(cluster)
 
 
-def test_a_prune_of_docker_spares_the_volume_and_the_image_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
+@contextlib.contextmanager
+def db_in_local_network(cluster: Cluster, script: str, *options: str) -> Iterator[str]:
+    """Runs `db` in a network that only its node has, and provides that node."""
+    home = WORKERS[0]
+    cluster.docker(home, "/networks/create", "--json", json.dumps({"Name": "by-hand"}))
+    for worker in WORKERS[1:]:
+        cluster.goatctl("node", "pause", worker)
+    cluster.create_container_service("db", script, "--mount", "data:/data", "--network", "by-hand,scope=local", *options)
+    for worker in WORKERS[1:]:
+        cluster.goatctl("node", "activate", worker)
+    try:
+        yield home
+    finally:
+        (cluster.files("data") / "may-end").touch()
+        cluster.remove_services()
+        wait_until("the network is gone", lambda: cluster.docker(home, "/networks/prune", "-X", "POST") and "by-hand" not in cluster.docker(home, "/networks"))
+
+
+def test_a_move_stops_nothing_if_the_target_lacks_a_local_network(cluster: Cluster) -> None:
+    with db_in_local_network(cluster, ":") as home:
+        (task,) = cluster.running("db")
+        move = ["volume", "move", "data", "--to", other_than(home), "--wait-timeout", "30s"]
+        expect(cluster.refusal(*move), "nothing was stopped", 'no Docker network "by-hand"')
+        assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+
+
+def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
     # The task ends only when the scenario has locked the store, which then keeps the backup from ending.
     script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
-    cluster.create_container_service("db", script, "--mount", "data:/data", "--stop-grace", "2m")
-    home = cluster.node_of("data")
+    with db_in_local_network(cluster, script, "--stop-grace", "2m") as home:
+        prune_during_backup(cluster, directory, home)
+        assert restic(directory / "store", "dump", "latest", "_data/db") == "row\n"
+        wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
+
+
+def prune_during_backup(cluster: Cluster, directory: Path, home: str) -> None:
     cluster.goatctl(*backup(directory, "--stop", "--detach"))
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
     with locked(directory / "store"):
         (cluster.files("data") / "may-end").touch()
         wait_until("the task has ended", lambda: transfer(cluster, "phase") == "copying")
         cluster.docker(home, "/containers/prune", "-X", "POST")
+        cluster.docker(home, "/networks/prune", "-X", "POST")
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
         cluster.docker(home, "/images/prune?filters=" + quote(json.dumps({"dangling": ["false"]})), "-X", "POST")
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
-    assert restic(directory / "store", "dump", "latest", "_data/db") == "row\n"
-    wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
     wait_until("only the task runs", lambda: len(json.loads(cluster.docker(home, "/containers/json"))) == 1)
 
 

@@ -12,6 +12,7 @@ mod events;
 mod exec;
 mod former_users;
 mod images;
+mod local_networks;
 mod mounted_paths;
 pub(crate) mod networks;
 mod options;

@@ -2,7 +2,8 @@
 //!
 //! `docker system prune --volumes` removes all containers that do not run, and then the volumes that they had. Only a running
 //! container protects a volume. A node need not have any image with `sleep`, so a pin has an empty one and the node's own program.
-//! `prune --all` would also take the images of the stopped tasks, so each of them gets a further pin.
+//! `prune --all` would also take the images of the stopped tasks, so each of them gets a further pin. That pin also joins a network
+//! that a user has made for the task, since any prune takes an unused one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
@@ -17,7 +18,7 @@ use goat_core::model::{NodeId, TransferId};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, with_timeout};
-use super::{DockerRuntime, volumes};
+use super::{DockerRuntime, local_networks, volumes};
 use crate::runtime::Error;
 
 /// The labels with the node, the transfer and the volume. Those of tasks would make a pin look like one.
@@ -77,15 +78,17 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
 
     labels.insert(KEEPS_IMAGE.into(), String::new());
     let users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
-    let images: BTreeSet<String> =
-        users.into_iter().filter(|user| transfer_of(user).is_none()).filter_map(|user| user.image_id).collect();
-    for (number, image) in images.into_iter().enumerate() {
-        start(
-            runtime,
-            &format!("goat-image-pin-{number}-{transfer}-{volume}"),
-            body(image, Some(volume), labels.clone()),
-        )
-        .await?;
+    let mut needs = BTreeSet::new();
+    for user in users.iter().filter(|user| transfer_of(user).is_none()) {
+        let network = local_networks::of_container(runtime, user).await?;
+        needs.extend(user.image_id.clone().map(|image| (image, network)));
+    }
+    for (number, (image, network)) in needs.into_iter().enumerate() {
+        let mut body = body(image, Some(volume), labels.clone());
+        if network.is_some() {
+            body.host_config.get_or_insert_default().network_mode = network;
+        }
+        start(runtime, &format!("goat-image-pin-{number}-{transfer}-{volume}"), body).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::{agent_mounts, followers, inspect, permit, ports, resume, seeds, subp
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
-use crate::runtime::docker::{DockerRuntime, container, networks, volume_records, volumes};
+use crate::runtime::docker::{DockerRuntime, container, local_networks, networks, volume_records, volumes};
 use crate::runtime::{CreateOutcome, Error};
 use crate::task::StartRequest;
 
@@ -18,6 +18,7 @@ use crate::task::StartRequest;
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
     let name = container::name(request);
     volumes::check(runtime, request).await?;
+    local_networks::check(runtime, request).await?;
     let existing = volume_records::inspect_all(runtime, request).await?;
     runtime.disks.check(request, &existing).await?;
     volume_records::begin_lives(runtime, request, &existing).await;
