@@ -16,6 +16,7 @@ use super::bypassed_volumes;
 use super::changed_mounts::{self, KnownData};
 use super::confirmation;
 use super::images::ImageResolver;
+use super::restore::current_services;
 use super::second_writers;
 use super::service::{converge, get, wait_for_completion};
 use crate::cli::{ConvergeFlags, ReadFlags};
@@ -110,7 +111,7 @@ pub async fn update(
     Ok(())
 }
 
-/// Waits for the result of a stack's service that has completed before. Another one without restarts may be meant to run for ever.
+/// Waits for the result of a stack's service that another one awaits, or that has completed before. Another one without restarts may be meant to run for ever.
 async fn wait_for_migration(
     context: &CommandContext,
     id: &str,
@@ -127,7 +128,8 @@ async fn wait_for_migration(
     let has_stopped_one = tasks.iter().nth_back(1).is_some_and(|task| task.state() == Some(TaskState::Stopped));
     let has_state = |state: TaskState| tasks.iter().any(|task| task.state() == Some(state));
     let name = &spec.name;
-    if has_state(TaskState::Complete) && !has_stopped_one {
+    let is_step = current_services(context).await?.iter().any(|owner| owner.spec.placement.after.contains(name));
+    if spec.is_marked_as_awaited() || is_step || (has_state(TaskState::Complete) && !has_stopped_one) {
         if wait_for_completion(context, CompletionWait::new(id, name), flags).await? == WaitOutcome::Reached
             && !flags.wait.quiet
         {

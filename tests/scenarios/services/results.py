@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from support.cluster import SHELL, Cluster, docker_cluster
 from support.programs import expect
+from support.projects import Project, service
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
@@ -45,6 +46,20 @@ def test_the_restart_of_a_migration_ends_with_its_result(cluster: Cluster, direc
     cluster.goatctl(*apply_words(directory, migration))
     wait_until("it has completed", lambda: "complete" in cluster.goatctl("service", "ps", "shop-app"))
     expect(cluster.refusal("service", "restart", "shop-app", "--monitor", "0"), "already exists")
+
+
+@pytest.mark.parametrize("name", ["shop-migrate", "shop-web-pre-start-1"])
+def test_the_restart_of_a_migration_that_has_never_worked_ends_with_its_result(cluster: Cluster, directory: Path, name: str) -> None:
+    script = "[ ! -e /data/tried ] || sleep 3; : >/data/tried; echo no such table; exit 1"
+    web = service("data:/data", pre_start=[{"command": ["sh", "-c", script]}])
+    services = {"web": web}
+    if name == "shop-migrate":
+        awaiting = service(depends_on={"migrate": {"condition": "service_completed_successfully"}})
+        services = {"web": awaiting, "migrate": service("data:/data", script=script)}
+    project = Project(cluster, directory, "shop")
+    project.write(services, volumes={"data": {}})
+    project.refusal()
+    expect(cluster.refusal("service", "restart", name, "--monitor", "0"), "no such table")
 
 
 def test_another_directory_for_postgresql_needs_force(cluster: Cluster, directory: Path) -> None:
