@@ -57,7 +57,7 @@ def start_without_disk(cluster: Cluster, directory: Path, mount: str) -> None:
     cluster.goatctl("service", "scale", "db", 1, "--detach")
 
     def has_ended_or_started() -> bool:
-        return bool(cluster.running("db")) or "which is not mounted" in str(cluster.read("service", "ps", "db", "--all"))
+        return bool(cluster.running("db")) or "which is not mounted" in str(cluster.read("service", "ps", "db"))
 
     wait_until("a task has tried to start", has_ended_or_started)
     assert list((directory / "point/db").iterdir()) == [] and not cluster.running("db")

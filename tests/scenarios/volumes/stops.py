@@ -100,7 +100,7 @@ def test_the_volumes_of_an_image_are_guarded_next_to_many_other_images(cluster: 
             cluster.docker(home, f"/images/{SHELL}/tag?repo=filler&tag={number}", "-X", "POST")
             stack.callback(cluster.docker, home, f"/images/filler:{number}", "-X", "DELETE")
         cluster.goatctl("service", "update", "db", "--image", "last-by-name", "--no-resolve-image", "--monitor", "0")
-        wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr)
+        wait_until("the node has reported the image", lambda: '"/a"' in cluster.attempt("service", "scale", "db", "1").stderr)
         cluster.goatctl("exec", "db.1", "touch", "/rows/row")
         expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
 
