@@ -16,6 +16,8 @@ from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
 
+# The task ends only when the scenario has locked the store, which then keeps the backup from ending.
+LINGERING = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
 PAIR = """
 services:
   vpn:
@@ -209,17 +211,31 @@ def test_a_move_stops_nothing_if_the_target_lacks_a_local_network(cluster: Clust
 
 
 def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
-    # The task ends only when the scenario has locked the store, which then keeps the backup from ending.
-    script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
-    with db_in_local_network(cluster, script, "--stop-grace", "2m") as home:
+    with db_in_local_network(cluster, LINGERING, "--stop-grace", "2m") as home:
         prune_during_backup(cluster, directory, home)
         assert restic(directory / "store", "dump", "latest", "_data/db") == "row\n"
         wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
 
 
-def prune_during_backup(cluster: Cluster, directory: Path, home: str) -> None:
+def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
+    home = WORKERS[0]
+    cluster.add_image("sidecar")
+    # Like a volume of Compose, it has no option against prunes.
+    cluster.docker(home, "/volumes/create", "--json", json.dumps({"Name": "uploads"}))
+    (cluster.files("uploads", home) / "picture").write_text("pixels")
+    db = service("data:/data", "uploads:/uploads", script=f"{LINGERING}; while sleep 0.1; do :; done", stop_grace_period="2m")
+    sidecar = service(image="sidecar", pull_policy="never", network_mode="service:db")
+    project = Project(cluster, directory / "shop", "shop")
+    project.write({"db": db, "sidecar": sidecar}, volumes={name: {"name": name} for name in ("data", "uploads")})
+    project.apply()
+    prune_during_backup(cluster, directory, home, "shop-db")
+    assert (cluster.files("uploads", home) / "picture").read_text() == "pixels"
+    assert wait_until("the sidecar runs again", lambda: project.inside("sidecar", "echo back")) == "back"
+
+
+def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db") -> None:
     cluster.goatctl(*backup(directory, "--stop", "--detach"))
-    wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
+    wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == f"{name}.1 to stop")
     with locked(directory / "store"):
         (cluster.files("data") / "may-end").touch()
         wait_until("the task has ended", lambda: transfer(cluster, "phase") == "copying")

@@ -81,7 +81,8 @@ pub trait VolumeData: Send + Sync {
 
     async fn remove_staging(&self, transfer: TransferId) -> Result<(), Error>;
 
-    /// Makes a volume count as used until [`Self::unpin`], so that Docker refuses to delete it. May be repeated.
+    /// Makes a volume count as used until [`Self::unpin`], so that Docker refuses to delete it. The same holds for the other
+    /// volumes, the images and the networks of the tasks that stop for it. May be repeated.
     async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error>;
 
     /// Like [`Self::pin`], for the images with these references.

@@ -1,24 +1,30 @@
-//! Pins: idle containers that mount a volume while a transfer has stopped its tasks.
+//! Pins: idle containers that hold all that tasks need while a transfer has stopped them.
 //!
-//! `docker system prune --volumes` removes all containers that do not run, and then the volumes that they had. Only a running
-//! container protects a volume. A node need not have any image with `sleep`, so a pin has an empty one and the node's own program.
-//! `prune --all` would also take the images of the stopped tasks, so each of them gets a further pin. That pin also joins a network
-//! that a user has made for the task, since any prune takes an unused one.
+//! `docker system prune` removes all containers that do not run, and then the volumes, networks and images that they had. Only a
+//! running container protects those. A node need not have any image with `sleep`, so a pin runs the node's own program.
+//!
+//! | pin | for each | image |
+//! | --- | --- | --- |
+//! | of a volume | volume of the transfer, and other volume of its tasks that a prune would take | an empty one |
+//! | of an image | image of those tasks, with a network that a user has made for them | that image |
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HealthConfig, HostConfig, Mount, MountType,
+    Volume,
 };
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
+use goat_core::model::volume::is_anonymous_name;
 use goat_core::model::{NodeId, TransferId};
 
+use super::container::followers;
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, with_timeout};
-use super::{DockerRuntime, local_networks, volumes};
+use super::{DockerRuntime, local_networks, volume_records, volumes};
 use crate::runtime::Error;
 
 /// The labels with the node, the transfer and the volume. Those of tasks would make a pin look like one.
@@ -58,33 +64,31 @@ pub(super) async fn list(runtime: &DockerRuntime) -> Result<Vec<ContainerSummary
     list_containers(runtime, vec![format!("{NODE}={}", runtime.node)], true).await
 }
 
+/// Pins a volume, and the needs of the tasks that mount it or share a namespace with those.
 pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: TransferId) -> Result<(), Error> {
-    let is_same = |pin: &ContainerSummary| transfer_of(pin) == Some(transfer) && volume_of(pin) == Some(volume);
-    if list(runtime).await?.iter().any(|pin| is_same(pin) && pin.state == Some(ContainerSummaryStateEnum::RUNNING)) {
+    add_volume(runtime, volume, transfer).await?;
+    let is_of_image =
+        |pin: &ContainerSummary| is_running_for(pin, volume, transfer) && label(pin, KEEPS_IMAGE).is_some();
+    if list(runtime).await?.iter().any(is_of_image) {
         return Ok(());
     }
-    remove(runtime, is_same).await?;
-    let client = runtime.client()?;
-    let options = query::CreateImageOptionsBuilder::default().from_src("-").build();
-    let import = client.create_image(Some(options), Some(bollard::body_full(EMPTY_ARCHIVE[..].into())), None);
-    let messages: Vec<_> = with_timeout(timeouts::START, import.try_collect()).await.map_err(into_exec_error)?;
-    let image =
-        messages.into_iter().rev().find_map(|message| message.status.filter(|text| text.starts_with("sha256:")));
-    let image = image.ok_or_else(|| Error::agent("Docker has not named the imported image"))?;
-    let labels = [(NODE, runtime.node.to_string()), (TRANSFER, transfer.to_string()), (VOLUME, volume.to_owned())];
-    let mut labels: HashMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value)).into();
-    let name = format!("goat-pin-{transfer}-{volume}");
-    start(runtime, &name, body(image, Some(volume), labels.clone())).await?;
-
-    labels.insert(KEEPS_IMAGE.into(), String::new());
-    let users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
+    let mut users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
+    users.retain(|user| transfer_of(user).is_none());
+    let tasks = followers::with_companions(runtime, users).await?;
+    let mounts = tasks.iter().flat_map(|task| task.mounts.iter().flatten());
+    let names: BTreeSet<&String> = mounts.filter_map(|mount| mount.name.as_ref()).collect();
+    for other in names.into_iter().filter(|name| *name != volume && !is_anonymous_name(name)) {
+        if volume_records::inspect(runtime, other).await?.is_some_and(|found| is_prunable(&found)) {
+            add_volume(runtime, other, transfer).await?;
+        }
+    }
     let mut needs = BTreeSet::new();
-    for user in users.iter().filter(|user| transfer_of(user).is_none()) {
-        let network = local_networks::of_container(runtime, user).await?;
-        needs.extend(user.image_id.clone().map(|image| (image, network)));
+    for task in &tasks {
+        let network = local_networks::of_container(runtime, task).await?;
+        needs.extend(task.image_id.clone().map(|image| (image, network)));
     }
     for (number, (image, network)) in needs.into_iter().enumerate() {
-        let mut body = body(image, Some(volume), labels.clone());
+        let mut body = body(image, Some(volume), labels(runtime, transfer, Some(volume), true));
         if network.is_some() {
             body.host_config.get_or_insert_default().network_mode = network;
         }
@@ -93,14 +97,53 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
     Ok(())
 }
 
+/// Docker's prunes leave a local volume with any option alone.
+fn is_prunable(volume: &Volume) -> bool {
+    volume.driver == "local" && volume.options.is_empty()
+}
+
+fn is_for(pin: &ContainerSummary, volume: &str, transfer: TransferId) -> bool {
+    transfer_of(pin) == Some(transfer) && volume_of(pin) == Some(volume)
+}
+
+fn is_running_for(pin: &ContainerSummary, volume: &str, transfer: TransferId) -> bool {
+    is_for(pin, volume, transfer) && pin.state == Some(ContainerSummaryStateEnum::RUNNING)
+}
+
+async fn add_volume(runtime: &DockerRuntime, volume: &str, transfer: TransferId) -> Result<(), Error> {
+    if list(runtime).await?.iter().any(|pin| is_running_for(pin, volume, transfer)) {
+        return Ok(());
+    }
+    remove(runtime, |pin| is_for(pin, volume, transfer)).await?;
+    let client = runtime.client()?;
+    let options = query::CreateImageOptionsBuilder::default().from_src("-").build();
+    let import = client.create_image(Some(options), Some(bollard::body_full(EMPTY_ARCHIVE[..].into())), None);
+    let messages: Vec<_> = with_timeout(timeouts::START, import.try_collect()).await.map_err(into_exec_error)?;
+    let image =
+        messages.into_iter().rev().find_map(|message| message.status.filter(|text| text.starts_with("sha256:")));
+    let image = image.ok_or_else(|| Error::agent("Docker has not named the imported image"))?;
+    let body = body(image, Some(volume), labels(runtime, transfer, Some(volume), false));
+    start(runtime, &format!("goat-pin-{transfer}-{volume}"), body).await
+}
+
+fn labels(
+    runtime: &DockerRuntime,
+    transfer: TransferId,
+    volume: Option<&str>,
+    keeps_image: bool,
+) -> HashMap<String, String> {
+    let mut labels = HashMap::from([(NODE.into(), runtime.node.to_string()), (TRANSFER.into(), transfer.to_string())]);
+    labels.extend(volume.map(|name| (VOLUME.into(), name.into())));
+    labels.extend(keeps_image.then(|| (KEEPS_IMAGE.into(), String::new())));
+    labels
+}
+
 /// Pins the images of tasks that will come to this node.
 pub(super) async fn add_images(runtime: &DockerRuntime, images: &[&str], transfer: TransferId) -> Result<(), Error> {
     remove(runtime, |pin| transfer_of(pin) == Some(transfer) && volume_of(pin).is_none()).await?;
-    let labels = [(NODE, runtime.node.to_string()), (TRANSFER, transfer.to_string()), (KEEPS_IMAGE, String::new())];
-    let labels: HashMap<String, String> = labels.map(|(key, value)| (key.to_owned(), value)).into();
     for (number, image) in images.iter().enumerate() {
-        start(runtime, &format!("goat-image-pin-{number}-{transfer}"), body((*image).to_owned(), None, labels.clone()))
-            .await?;
+        let body = body((*image).to_owned(), None, labels(runtime, transfer, None, true));
+        start(runtime, &format!("goat-image-pin-{number}-{transfer}"), body).await?;
     }
     Ok(())
 }

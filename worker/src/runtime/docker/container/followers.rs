@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bollard::models::ContainerCreateBody;
+use bollard::models::{ContainerCreateBody, ContainerSummary};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{debug, info};
@@ -81,6 +81,29 @@ pub(super) async fn join_owners(
         runtime.followers.is_due.notify_one();
     }
     Ok(())
+}
+
+fn follows(follower: &ContainerSummary, owner: &ContainerSummary) -> bool {
+    let owners = follower.labels.as_ref().and_then(|labels| labels.get(OWNERS));
+    owners.is_some_and(|owners| owners.split(' ').any(|id| Some(id) == owner.id.as_deref()))
+}
+
+/// Adds the running tasks that share a namespace with these containers, also through others. They stop together.
+pub(crate) async fn with_companions(
+    runtime: &DockerRuntime,
+    mut group: Vec<ContainerSummary>,
+) -> Result<Vec<ContainerSummary>, Error> {
+    if !runtime.followers.exist.load(Ordering::Relaxed) {
+        return Ok(group);
+    }
+    let mut others = list_containers(runtime, vec![labels::node_filter(runtime.node)], false).await?;
+    others.retain(|other| group.iter().all(|member| member.id != other.id));
+    while let Some(index) =
+        others.iter().position(|other| group.iter().any(|member| follows(other, member) || follows(member, other)))
+    {
+        group.push(others.swap_remove(index));
+    }
+    Ok(group)
 }
 
 async fn has_lost_an_owner(runtime: &DockerRuntime, owners: Option<&String>) -> Result<bool, Error> {
