@@ -75,6 +75,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs, &mut findings).await?;
     data::check_global(&context.client, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
+    backups.warn_about_empty_starts(&context.client, &specs, &volumes).await?;
     // The managers do not know the volumes that were just found, so they would predict other nodes.
     let with_preview = args.dry_run && volumes.is_empty();
     let preview = check::check(&context.client, &planned, &networks, &files, with_preview).await?;

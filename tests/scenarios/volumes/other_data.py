@@ -284,6 +284,24 @@ def test_the_plan_shows_a_shorter_retention(project: Project, directory: Path) -
     expect(plan, "~ backups of the volume data: keep_last 30 -> 1")
 
 
+def test_apply_names_what_happens_to_backups(cluster: Cluster, project: Project, directory: Path) -> None:
+    def volumes(store: str) -> dict[str, object]:
+        return {"data": {"name": "data", "x-goat": {"backup": {"store": str(directory / store), "password_secret": "password", "pause": True}}}}
+
+    project.write({"db": service("data:/data")}, volumes=volumes("nas"))
+    assert "starts empty" not in project.apply()
+    cluster.goatctl("volume", "backup", "data", *NOW)
+    project.write({"db": service("data:/data")}, volumes=volumes("laptop"))
+    expect(project.apply("--dry-run"), f'store "{directory}/nas" -> "{directory}/laptop"')
+    other = Project(cluster, directory / "report", "report")
+    other.write({"reader": service("data:/data:ro")}, volumes={"data": {"external": True, "x-goat": {"backup": False}}})
+    expect(other.apply(), "the backups of data stay, since the stack shop has set them up")
+    cluster.remove_services()
+    cluster.remove_volumes()
+    project.write({"db": service("data:/data")}, volumes=volumes("nas"))
+    expect(project.apply(), "the volume data starts empty, although it has backups")
+
+
 def create_with_docker(cluster: Cluster, name: str, rows: str, worker: str = "w1") -> None:
     cluster.docker(worker, "/volumes/create", "--json", json.dumps({"Name": name}))
     (cluster.files(name, worker) / "db").write_text(rows)

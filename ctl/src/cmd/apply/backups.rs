@@ -7,7 +7,7 @@ use goat_core::model::volume::local_mounts;
 use goat_core::model::{FileKind, Mode, ServiceSpec};
 use goat_proto::v1;
 
-use super::data::{allows, may_have_volumes};
+use super::data::{Found, allows, may_have_volumes};
 use super::versions::NewFile;
 use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
@@ -23,6 +23,8 @@ pub struct BackupChanges {
     /// The new settings by the names of their volumes; `None` deletes them.
     changes: BTreeMap<String, Option<v1::BackupSettings>>,
     earlier: BTreeMap<String, v1::BackupSettings>,
+    /// The volumes that have a backup.
+    saved: Vec<String>,
 }
 
 impl BackupChanges {
@@ -33,10 +35,18 @@ impl BackupChanges {
             Err(failure) if stack.backups.is_empty() && failure.is_unsupported() => Vec::new(),
             rows => rows?.volumes,
         };
+        let saved = rows.iter().filter(|row| !row.last_snapshot.is_empty()).map(|row| row.volume.clone()).collect();
         let stored: BTreeMap<_, _> = rows.into_iter().filter_map(|row| Some((row.volume, row.settings?))).collect();
         let resolved = |settings: &v1::BackupSettings| BackupSettings::try_from(settings.clone()).ok();
         let mut changes = BTreeMap::new();
         for (name, declared) in &stack.backups {
+            let owner = stored.get(name).map(|it| &it.stack).filter(|it| !it.is_empty() && **it != stack.name);
+            if let (DeclaredBackup::Off, Some(owner)) = (declared, owner) {
+                print_stderr(&format!(
+                    "note: the backups of {name} stay, since the stack {owner} has set them up; `goatctl volume backup {name} --forget` ends them"
+                ));
+                continue;
+            }
             let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
                 warn_about_unused_options(stack, name, wanted);
@@ -61,7 +71,29 @@ impl BackupChanges {
                 ));
             }
         }
-        Ok(Self { changes, earlier: stored })
+        Ok(Self { changes, earlier: stored, saved })
+    }
+
+    /// Warns of the volumes that have a backup, and that changed services would create empty. `found` are on a node, without a record.
+    pub async fn warn_about_empty_starts(
+        &self,
+        client: &Client,
+        specs: &[&ServiceSpec],
+        found: &[Found],
+    ) -> Result<(), Failure> {
+        let is_mounted = |name: &&String| specs.iter().any(|spec| local_mounts(spec).any(|it| it.source == **name));
+        let mut names = Vec::from_iter(self.saved.iter().filter(is_mounted));
+        names.retain(|name| found.iter().all(|it| it.name != **name));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let volumes = client.list_volumes().await?;
+        for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {
+            print_stderr(&format!(
+                "warning: the volume {name} starts empty, although it has backups; `goatctl volume restore {name}` brings its data back"
+            ));
+        }
+        Ok(())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -71,7 +103,7 @@ impl BackupChanges {
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.changes.iter().map(|(name, settings)| {
             let Some(settings) = settings else { return format!("  - backups of the volume {name}") };
-            let changes = self.earlier.get(name).map(|earlier| changed_times(earlier, settings)).unwrap_or_default();
+            let changes = self.earlier.get(name).map(|earlier| changed_options(earlier, settings)).unwrap_or_default();
             format!(
                 "  ~ backups of the volume {name}{}{}",
                 if changes.is_empty() { "" } else { ": " },
@@ -113,8 +145,8 @@ impl BackupChanges {
     }
 }
 
-/// Describes the changes of when backups are made, and of how long they stay.
-fn changed_times(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<String> {
+/// Describes the changes of where, how and when backups are made, and of how long they stay.
+fn changed_options(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<String> {
     let counts = [
         ("keep_last", old.keep_last, new.keep_last),
         ("keep_daily", old.keep_daily, new.keep_daily),
@@ -123,8 +155,17 @@ fn changed_times(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<Stri
     ];
     let counts =
         counts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from} -> {to}"));
-    let schedule = (old.schedule != new.schedule).then(|| format!("schedule {:?} -> {:?}", old.schedule, new.schedule));
-    schedule.into_iter().chain(counts).collect()
+    let place = |settings: &v1::BackupSettings| {
+        settings.store.as_ref().map(|store| place_of(&store.repository)).unwrap_or_default()
+    };
+    let texts = [
+        ("store", place(old), place(new)),
+        ("method", old.method.clone(), new.method.clone()),
+        ("schedule", old.schedule.clone(), new.schedule.clone()),
+    ];
+    let texts =
+        texts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from:?} -> {to:?}"));
+    texts.chain(counts).collect()
 }
 
 /// Returns the settings of the file with the stored options that it omits, and names those.
