@@ -11,13 +11,15 @@ pub(super) fn hint(name: &str, volumes: &[Volume]) -> String {
         _ => "SERVICE",
     };
     format!(
-        "if the service was scaled down, scale it up until a task mounts {name}; \
-         if it was removed, apply its stack again; \
-         if its health check needs the data, run `goatctl service update {server} --no-health` before the restore, and \
-         `goatctl service rollback {server}` after it; \
-         if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
+        "do one of these, and then repeat this command:\n  \
+         - if the service was scaled down, scale it up until a task mounts {name}\n  \
+         - if it was removed, apply its stack again\n  \
+         - if its health check needs the data, run `goatctl service update {server} --no-health` before the restore, and \
+         `goatctl service rollback {server}` after it\n  \
+         - if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
          goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
-         goatctl service scale {server} 1`; if the volume is gone, {}; then repeat this command",
+         goatctl service scale {server} 1`\n  \
+         - if the volume is gone, {}",
         way_without_volume(name, volumes)
     )
 }

@@ -26,7 +26,7 @@ const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
 const OPEN_CONNECTIONS_NOTE: &str = "afterwards run `goatctl service restart NAME` for each service that keeps connections to the database, since their prepared statements can fail";
-const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay, except partitions; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
+const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay, except partitions, and their foreign keys make the load fail; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
 
 pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), Failure> {
     let RestoreArgs { name, backup, to, new_name, force, load, service, store, wait } = args;
