@@ -50,7 +50,8 @@ def test_the_restart_of_a_migration_ends_with_its_result(cluster: Cluster, direc
 
 @pytest.mark.parametrize("name", ["shop-migrate", "shop-web-pre-start-1"])
 def test_the_restart_of_a_migration_that_has_never_worked_ends_with_its_result(cluster: Cluster, directory: Path, name: str) -> None:
-    script = "[ ! -e /data/tried ] || sleep 3; : >/data/tried; echo no such table; exit 1"
+    # The second run outlasts the default monitor time of a step.
+    script = "[ ! -e /data/tried ] || sleep 7; : >/data/tried; echo no such table; exit 1"
     web = service("data:/data", pre_start=[{"command": ["sh", "-c", script]}])
     services = {"web": web}
     if name == "shop-migrate":

@@ -156,7 +156,7 @@ fn changed_options(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<St
     let counts =
         counts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from} -> {to}"));
     let place = |settings: &v1::BackupSettings| {
-        settings.store.as_ref().map(|store| place_of(&store.repository)).unwrap_or_default()
+        settings.store.as_ref().map(|store| store.repository.clone()).unwrap_or_default()
     };
     let texts = [
         ("store", place(old), place(new)),
