@@ -228,12 +228,12 @@ def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_
     project = Project(cluster, directory / "shop", "shop")
     project.write({"db": db, "sidecar": sidecar}, volumes={name: {"name": name} for name in ("data", "uploads")})
     project.apply()
-    prune_during_backup(cluster, directory, home, "shop-db")
+    prune_during_backup(cluster, directory, home, "shop-db", tasks=2)
     assert (cluster.files("uploads", home) / "picture").read_text() == "pixels"
     assert wait_until("the sidecar runs again", lambda: project.inside("sidecar", "echo back")) == "back"
 
 
-def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db") -> None:
+def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db", tasks: int = 1) -> None:
     cluster.goatctl(*backup(directory, "--stop", "--detach"))
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == f"{name}.1 to stop")
     with locked(directory / "store"):
@@ -244,13 +244,12 @@ def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str 
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
         cluster.docker(home, "/images/prune?filters=" + quote(json.dumps({"dangling": ["false"]})), "-X", "POST")
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
-    wait_until("only the task runs", lambda: len(json.loads(cluster.docker(home, "/containers/json"))) == 1)
+    wait_until("only the tasks run", lambda: len(json.loads(cluster.docker(home, "/containers/json"))) == tasks)
 
 
 @pytest.mark.full
 def test_a_prune_of_docker_spares_the_files_and_images_that_a_transfer_has_collected(cluster: Cluster) -> None:
-    script = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
-    cluster.create_container_service("db", script, "--mount", "data:/data", "--stop-grace", "2m")
+    cluster.create_container_service("db", LINGERING, "--mount", "data:/data", "--stop-grace", "2m")
     target = other_than(cluster.node_of("data"))
     cluster.goatctl("volume", "move", "data", "--to", target, "--detach")
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
