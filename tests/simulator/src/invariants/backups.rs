@@ -69,7 +69,7 @@ pub(crate) fn apply_retention(world: &mut World, volume: &str, id: &str, retenti
         let is_judged = is_bug || backup.life != LifeId::ADOPTED || !backup.is_confirmed;
         let is_waived = world.checker.store.waived.contains(&backup.id);
         let has_heir = backups[index..].iter().any(|(later, later_origin)| {
-            let is_as_good = later.size_bytes >= backup.size_bytes && (backup.is_doubtful || !later.is_doubtful);
+            let is_as_good = (later.size_bytes, !later.is_doubtful) >= (backup.size_bytes, !backup.is_doubtful);
             later_origin == origin && !expired.contains(&later) && (is_waived || is_as_good)
         });
         if is_judged && !has_heir {
