@@ -38,6 +38,8 @@ pub(crate) struct Manager {
 
 /// The time of day at the start of the run, in Unix milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_700_000_000_000;
+/// Number of entries by which a manager lags at most after a batch. The slowest one applies ten in a second, and a real one thousands.
+const MAX_BACKLOG: usize = 1_000;
 
 impl Manager {
     pub(super) fn new(index: usize, parameters: &Parameters) -> Self {
@@ -131,7 +133,8 @@ fn leader_event(world: &mut World, manager: usize, event: LeaderEvent) {
 
 fn apply(world: &mut World, manager: usize) {
     world.managers[manager].is_apply_due = false;
-    let max_entries = 1 + world.random.below(20) as usize;
+    let backlog = world.raft.log.len() - world.managers[manager].applied;
+    let max_entries = (1 + world.random.below(20) as usize).max(backlog.saturating_sub(MAX_BACKLOG));
     for _ in 0..max_entries {
         let replica = &world.managers[manager];
         if !replica.is_up || replica.applied >= world.raft.log.len() {
