@@ -1,7 +1,7 @@
 //! Packs a directory of a project. The same files give the same bytes, so that only a change makes a new revision.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -17,7 +17,11 @@ use super::ignored::Ignored;
 
 /// Names that belong to the repository, and that make no directory a used one.
 const IGNORED: [&str; 5] = [".git", ".gitkeep", ".gitignore", ".keep", ".DS_Store"];
-const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+/// The beginnings of a database of SQLite, of its write-ahead log in both byte orders, and of its rollback journal.
+const SQLITE_HEADERS: [&[u8]; 4] =
+    [b"SQLite format 3\0", b"\x37\x7f\x06\x82", b"\x37\x7f\x06\x83", b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7"];
+/// The endings that SQLite and DuckDB add to the name of a database for its journals.
+const JOURNAL_ENDINGS: [&str; 4] = ["-wal", "-shm", "-journal", ".wal"];
 
 /// Paths below a directory at which something else is mounted, each with whether that is a directory.
 pub type Covered = BTreeMap<PathBuf, bool>;
@@ -38,6 +42,12 @@ impl Access {
 fn too_large() -> io::Error {
     let (packed, plain) = (MAX_FILE_BYTES >> 10, MAX_UNPACKED_BYTES >> 20);
     io::Error::other(format!("it is over the limit of {plain} MiB, and of {packed} KiB when compressed"))
+}
+
+/// Whether a file belongs to one of these databases. Next to the database of a task, it would be taken for that one's journal.
+fn is_journal_of(databases: &BTreeSet<OsString>, name: &OsStr) -> bool {
+    let database = |ending| Some(OsStr::new(name.to_str()?.strip_suffix(ending)?));
+    JOURNAL_ENDINGS.into_iter().filter_map(database).any(|database| databases.contains(database))
 }
 
 /// Whether a directory has nothing to send.
@@ -209,7 +219,7 @@ impl<'a> Packer<'a> {
         let skipped = ignored.map(|ignored| ignored.among(&dir, &names)).unwrap_or_default();
         for name in names {
             let path = parent.join(&name);
-            if skipped.contains(&name) && !hollow.contains(&path) {
+            if (skipped.contains(&name) || is_journal_of(&skipped, &name)) && !hollow.contains(&path) {
                 self.packed.ignored.push(path);
                 continue;
             }
@@ -242,7 +252,7 @@ impl<'a> Packer<'a> {
             return Ok(None);
         };
         // A later version would replace the file below the journal that the task has written.
-        if self.selection.is_writable && data.starts_with(SQLITE_HEADER) {
+        if self.selection.is_writable && SQLITE_HEADERS.iter().any(|header| data.starts_with(header)) {
             return Err(io::Error::other(
                 "a database cannot be sent with each revision, but `goatctl volume import` carries it into a volume once",
             ));

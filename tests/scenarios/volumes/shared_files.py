@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, Cluster
-from support.programs import expect
+from support.programs import expect, run
 from support.projects import project_cluster
 from support.sent_project import Project, service
 from support.waiting import wait_until
@@ -163,3 +163,18 @@ def test_an_export_and_an_import_name_the_volume_that_is_mounted_inside(project:
         ended = project.cluster.attempt("volume", verb, "app__copy.src", directory / "saved.tar", *options)
         assert ended.returncode == 0, ended.stderr
         expect(ended.stderr, 'app__data.uploads at "/app/uploads"')
+
+
+@pytest.mark.requires("git")
+def test_the_journal_of_a_local_database_stays_on_the_laptop(project: Project) -> None:
+    project.write(".gitignore", "db.sqlite3")
+    run("git", "init", "-q", project.directory.parent)
+    project.inside("web", "echo rows >/app/db.sqlite3")
+    for name in ("code", "db.sqlite3", "db.sqlite3-wal", "db.sqlite3-shm"):
+        project.write(f"src/{name}", "local\n")
+    output = project.apply()
+    assert project.inside("web", "cat /app/code; ls /app").split() == ["local", "code", "db.sqlite3"]
+    expect(output, "db.sqlite3-wal")
+    (project.directory / "src/db.sqlite3").unlink()
+    (project.directory / "src/db.sqlite3-wal").write_bytes(b"\x37\x7f\x06\x82pages")
+    expect(project.refusal(), "db.sqlite3-wal", "a database cannot be sent")
