@@ -7,6 +7,7 @@ pub mod import;
 pub mod last_copy;
 mod missing_task;
 mod nested;
+pub mod parts;
 pub mod restore;
 mod set_aside;
 mod steps;

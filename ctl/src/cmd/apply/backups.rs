@@ -12,7 +12,7 @@ use super::versions::NewFile;
 use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
-use crate::cmd::volume::backup;
+use crate::cmd::volume::{backup, parts};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
@@ -254,6 +254,9 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
         && mounts.flat_map(|mount| &mount.volume).any(|it| it.options.contains_key("device"))
     {
         warn("they will fail, since GOAT does not copy the files of a `device`".into());
+    }
+    if !wanted.dump_command.is_empty() {
+        parts::warn_about_dump(stack.services.iter().map(|service| &service.spec), volume);
     }
     let service = &wanted.dump_service;
     if !service.is_empty() && !wanted.dump_command.is_empty() && mounting(stack, volume).all(|name| name != service) {

@@ -8,11 +8,12 @@ use goat_proto::v1::{
 };
 use serde_json::json;
 
-use super::{life_text, named, transfer};
+use super::{life_text, named, parts, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, NodeOperationsClient, TransfersClient, new_request_id};
 use crate::cmd::file::report;
 use crate::cmd::node::has_docker;
+use crate::cmd::second_writers::present_specs;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::output::{age, format_bytes, local_time, or_dash, rfc3339, time_until};
@@ -127,6 +128,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     };
     if has_new_dump {
         warn_about_dump(&name, &settings.dump_command);
+        parts::warn_about_dump(present_specs(client).await?.iter(), &name);
     }
     if args.schedule.is_some() {
         return schedule(context, &name, settings).await;

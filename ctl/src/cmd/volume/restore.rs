@@ -11,7 +11,7 @@ use goat_proto::v1::{
 
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{missing_task, nested, set_aside, steps};
+use super::{missing_task, nested, parts, set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Client, Control, TransfersClient, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
@@ -71,6 +71,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         let backups = read_store(context, &name, None, store.clone()).await?;
         check_dump(&backups, lost, &snapshot)?;
         check_last_is_listed(&backups, &row, &store, &snapshot)?;
+        parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), &name);
         check_empty_start(lost, &volumes, force)?;
         check_wants_task(context, lost, service.as_deref().unwrap_or(&known.dump_service)).await?;
         start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
