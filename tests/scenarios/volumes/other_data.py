@@ -391,6 +391,12 @@ def test_a_new_subpath_has_the_files_and_the_owner_of_the_image(cluster: Cluster
     assert project.inside("empty", f"ls {shipped}") == ""
 
 
+def test_a_drain_names_the_only_copy_of_a_global_service(cluster: Cluster) -> None:
+    cluster.create_container_service("proxy", ":", "--mode", "global", "--constraint", "node.name==w1", "--mount", "data:/data")
+    wait_until("the volume is recorded", lambda: cluster.read("volume", "ls"))
+    expect(cluster.attempt("node", "drain", "w1", "--move-volumes").stderr, "only w1 has the volume data of the global service proxy")
+
+
 def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
     project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
     project.apply()

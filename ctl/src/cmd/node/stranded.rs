@@ -4,14 +4,18 @@
 use std::collections::BTreeSet;
 
 use goat_core::model::text::list;
-use goat_core::model::volume::{binding_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record};
-use goat_core::model::{Inventory, ServiceSpec};
+use goat_core::model::volume::{
+    binding_mounts, lasting_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record,
+};
+use goat_core::model::{Inventory, Mode, ServiceSpec};
 use goat_proto::v1::{GetTaskRequest, ListTasksRequest, Task, Volume};
 use tonic::Code;
 
 use crate::cli::{ConvergeFlags, WaitFlags};
 use crate::client::{Client, Control};
+use crate::cmd::changed_mounts::KnownData;
 use crate::cmd::confirmation;
+use crate::cmd::second_writers::present_specs;
 use crate::cmd::volume::transfer;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -63,7 +67,7 @@ pub async fn confirm(context: &CommandContext, node: &str, force: bool, can_move
     }
 }
 
-/// Warns of the volumes that only images declare, which end with their tasks. Asks like [`confirm`].
+/// Warns of the data that tasks on other nodes will lack. Asks like [`confirm`] about the volumes that only images declare.
 pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool) -> Result<(), Failure> {
     let discarded = find_discarded(&context.client, node).await?;
     for (service, path) in &discarded {
@@ -73,10 +77,35 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
              `goatctl volume import`, and mount it there"
         ));
     }
+    warn_about_only_copies(&context.client, node).await?;
     if discarded.is_empty() || force || !confirmation::declines("Discard this data?")? {
         return Ok(());
     }
     Err(Failure::failed(format!("{node} was not drained: not confirmed")))
+}
+
+/// Warns of the volumes of global services that no other node has. They do not move, and no task waits for them.
+async fn warn_about_only_copies(client: &Client, node: &str) -> Result<(), Failure> {
+    let mut volumes = KnownData::list(client).await?;
+    volumes.retain(|copy| !copy.is_spare);
+    let is_only_copy = |copy: &&Volume| volumes.iter().filter(|other| other.name == copy.name).count() == 1;
+    let here = volumes.iter().filter(|copy| copy.is_per_node && (copy.node == node || copy.node_id == node));
+    let left: Vec<&Volume> = here.filter(is_only_copy).collect();
+    if left.is_empty() {
+        return Ok(());
+    }
+    for spec in present_specs(client).await?.iter().filter(|spec| spec.mode == Mode::Global) {
+        let is_written =
+            |copy: &&&Volume| lasting_mounts(spec).any(|it| !it.read_only && may_be_named(it, spec, &copy.name));
+        for Volume { name, node, .. } in left.iter().filter(is_written) {
+            print_stderr(&format!(
+                "warning: only {node} has the volume {name} of the global service {}; it does not move, and a task on another node starts \
+                 without its data; `goatctl volume export {name} FILE.tar --node {node}` saves it",
+                spec.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of services, each with a path.
