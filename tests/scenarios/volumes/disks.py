@@ -44,6 +44,13 @@ def rows(cluster: Cluster) -> str:
     return wait_until("db answers", lambda: cluster.goatctl("exec", "db.1", "cat", "/data/db")).strip()
 
 
+def wait_for_attempt(cluster: Cluster, service: str) -> None:
+    def has_ended_or_started() -> bool:
+        return bool(cluster.running(service)) or "which is not mounted" in str(cluster.read("service", "ps", service))
+
+    wait_until(f"a task of {service} has tried to start", has_ended_or_started)
+
+
 def start_without_disk(cluster: Cluster, directory: Path, mount: str) -> None:
     """Lets db write on `disk`, and then restarts it and its agent while nothing is mounted at `point`."""
     for name in ("disk", "point"):
@@ -55,11 +62,7 @@ def start_without_disk(cluster: Cluster, directory: Path, mount: str) -> None:
         cluster.goatctl("service", "scale", "db", 0)
     cluster.testcluster("restart", "w1")
     cluster.goatctl("service", "scale", "db", 1, "--detach")
-
-    def has_ended_or_started() -> bool:
-        return bool(cluster.running("db")) or "which is not mounted" in str(cluster.read("service", "ps", "db"))
-
-    wait_until("a task has tried to start", has_ended_or_started)
+    wait_for_attempt(cluster, "db")
     assert list((directory / "point/db").iterdir()) == [] and not cluster.running("db")
 
 
@@ -75,3 +78,13 @@ def test_a_user_can_give_up_the_disk(cluster: Cluster, directory: Path) -> None:
     start_without_disk(cluster, directory, MOUNTS["path"])
     cluster.goatctl("service", "update", "db", "--allow-empty-volumes", "--monitor", "0")
     assert rows(cluster) == "none"
+
+
+def test_a_reader_does_not_hold_the_empty_directory_for_the_writer(cluster: Cluster, directory: Path) -> None:
+    start_without_disk(cluster, directory, MOUNTS["bound volume"])
+    mount = MOUNTS["bound volume"].format(dir=directory / "point/db") + ",readonly"
+    cluster.create_container_service("reader", ":", "--mount", mount, "--detach")
+    wait_for_attempt(cluster, "reader")
+    with mounted(directory / "disk", directory / "point"):
+        assert rows(cluster) == "rows"
+        cluster.remove_services()

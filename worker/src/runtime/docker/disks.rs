@@ -39,10 +39,10 @@ impl Disks {
         Self { file, record: Mutex::new(record.unwrap_or_default()) }
     }
 
-    /// Returns the mount point of a path's disk, if that is not mounted and the path has no data without it. Blocks.
+    /// Returns the mount point of a path's disk, if that is not mounted and the path has no file without it. Blocks.
     pub fn missing_disk(&self, path: &Path) -> Option<PathBuf> {
         let disk = self.record.lock().mount_points.get(path)?.clone();
-        (!mount_points::is_mount_point(&disk) && has_data(path) != Some(true)).then_some(disk)
+        (!mount_points::is_mount_point(&disk) && !has_files(path)).then_some(disk)
     }
 
     /// A task also starts if this fails. Blocks.
@@ -63,7 +63,7 @@ impl Disks {
 
     /// Refuses a task that would start without a disk, and otherwise records its disks. `existing` are its volumes on this node.
     pub async fn check(self: &Arc<Self>, request: &StartRequest, existing: &[Volume]) -> Result<(), Error> {
-        let paths = written_paths(request, existing);
+        let paths = guarded_paths(request, existing);
         if paths.is_empty() {
             return Ok(());
         }
@@ -73,7 +73,9 @@ impl Disks {
             for path in paths {
                 match disks.missing_disk(&path) {
                     Some(disk) if !may_start_empty => return Some((path, disk)),
-                    _ => disks.remember(path),
+                    // Other services still wait for that disk.
+                    Some(_) => {}
+                    None => disks.remember(path),
                 }
             }
             None
@@ -87,19 +89,41 @@ impl Disks {
     }
 }
 
-/// Returns the paths of the node in which a task keeps data: its bind mounts, and the directories to which its volumes are bound.
-fn written_paths(request: &StartRequest, existing: &[Volume]) -> Vec<PathBuf> {
+/// Empty directories do not count: Docker and set-up scripts create them below a disk that is not mounted.
+fn has_files(path: &Path) -> bool {
+    let Ok(entries) = std::fs::read_dir(path) else { return has_data(path) == Some(true) };
+    let mut entries = entries.flatten().filter(|entry| entry.file_name() != "lost+found");
+    entries.any(|entry| !entry.file_type().is_ok_and(|kind| kind.is_dir()) || has_files(&entry.path()))
+}
+
+/// Returns the paths that a task writes, and the directories to which its volumes are bound.
+/// A reader of such a volume counts, too: Docker mounts it once for all containers, and fills an empty one from the image.
+fn guarded_paths(request: &StartRequest, existing: &[Volume]) -> Vec<PathBuf> {
     let mut paths = Vec::new();
-    for mount in request.spec.mounts.iter().filter(|mount| volume::holds_data(mount)) {
+    for mount in &request.spec.mounts {
         let source = request.source_of(mount);
         // Docker ignores the options of a mount whose volume exists.
         if let Some(found) = existing.iter().find(|found| found.name == source) {
             paths.extend(bound_directory(|key| found.options.get(key)).map(PathBuf::from));
-        } else if source.starts_with('/') {
-            paths.push(source.into());
-        } else if let Some(new) = &mount.volume {
+        } else if let Some(new) = mount.volume.as_ref().filter(|_| !source.starts_with('/')) {
             paths.extend(bound_directory(|key| new.options.get(key)).map(PathBuf::from));
+        } else if source.starts_with('/') && volume::holds_data(mount) {
+            paths.push(source.into());
         }
     }
     paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_directories_are_no_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir_all(dir.path().join("db/base")).expect("created");
+        assert!(!has_files(dir.path()) && !has_files(&dir.path().join("missing")));
+        std::fs::write(dir.path().join("db/base/1"), "").expect("written");
+        assert!(has_files(dir.path()));
+    }
 }
