@@ -41,9 +41,20 @@ pub(super) struct Spool {
     positions: watch::Sender<Positions>,
 }
 
+/// Names the disk, since users would look for the cause in the store.
+fn unwritable(error: std::io::Error) -> Error {
+    let error = Error::from(error);
+    let remedy = "make room there, or save the files with `goatctl volume export`";
+    Error { text: format!("the dump cannot wait in the worker's data directory: {}; {remedy}", error.text), ..error }
+}
+
 impl Spool {
     pub fn new(dir: &Path) -> Result<Self, Error> {
-        Ok(Self { file: Arc::new(tempfile::tempfile_in(dir)?), disk: Tree::open(dir)?, positions: Default::default() })
+        Ok(Self {
+            file: Arc::new(tempfile::tempfile_in(dir).map_err(unwritable)?),
+            disk: Tree::open(dir)?,
+            positions: Default::default(),
+        })
     }
 
     /// Waits for the reader only if the disk is almost full.
@@ -55,7 +66,7 @@ impl Spool {
         let has_stalled = began.elapsed() >= SAFE_WAIT;
         let length = data.len() as u64;
         let file = self.file.clone();
-        blocking(move || Ok(file.write_all_at(&data, offset)?)).await?;
+        blocking(move || file.write_all_at(&data, offset).map_err(unwritable)).await?;
         self.positions.send_modify(|at| {
             at.written += length;
             at.stalled_at = has_stalled.then_some(offset).or(at.stalled_at);
