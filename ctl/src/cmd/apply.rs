@@ -207,6 +207,9 @@ async fn make_plan(
 }
 
 fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, unbuilt: &[&String]) -> Vec<String> {
+    let is_in_volume = |path: &String| {
+        stack.sent_directories.iter().map(|it| &it.path).chain(stack.directories.values()).any(|other| other == path)
+    };
     let mut lines = vec![format!("stack {}", stack.name)];
     lines.extend(planned.iter().map(|service| format!("  {service}")));
     lines.extend(
@@ -214,7 +217,7 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
     );
     lines.extend(additions.networks.iter().map(|network| format!("  + network {}", network.name)));
     lines.extend(additions.files.iter().map(|versions::NewFile { file, .. }| match &file.path {
-        Some(path) if stack.sent_directories.iter().any(|it| it.path == *path) => {
+        Some(path) if is_in_volume(path) => {
             format!("  + files {path}: sent with the revision")
         }
         Some(path) => format!("  + files {path}: sent with the revision, and mounted read-only"),

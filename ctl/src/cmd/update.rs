@@ -16,7 +16,6 @@ use super::bypassed_volumes;
 use super::changed_mounts::{self, KnownData};
 use super::confirmation;
 use super::images::ImageResolver;
-use super::restore::current_services;
 use super::second_writers;
 use super::service::{converge, get, wait_for_completion};
 use crate::cli::{ConvergeFlags, ReadFlags};
@@ -128,7 +127,8 @@ async fn wait_for_migration(
     let has_stopped_one = tasks.iter().nth_back(1).is_some_and(|task| task.state() == Some(TaskState::Stopped));
     let has_state = |state: TaskState| tasks.iter().any(|task| task.state() == Some(state));
     let name = &spec.name;
-    let is_step = current_services(context).await?.iter().any(|owner| owner.spec.placement.after.contains(name));
+    let is_step =
+        second_writers::present_specs(&context.client).await?.iter().any(|owner| owner.placement.after.contains(name));
     if spec.is_marked_as_awaited() || is_step || (has_state(TaskState::Complete) && !has_stopped_one) {
         if wait_for_completion(context, CompletionWait::new(id, name), flags).await? == WaitOutcome::Reached
             && !flags.wait.quiet

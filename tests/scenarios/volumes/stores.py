@@ -336,7 +336,8 @@ def test_a_backup_deletes_nothing_while_another_volume_is_restored(cluster: Clus
 
 def test_a_cancelled_backup_leaves_no_lock(cluster: Cluster, directory: Path) -> None:
     began = cluster.files("data") / "began"
-    back_up(cluster, directory, "--dump", "sh -c 'echo part; touch /data/began; exec sleep 600'", "--detach")
+    # restic starts only after the first 8 KiB of a dump.
+    back_up(cluster, directory, "--dump", "sh -c 'seq 9999; touch /data/began; exec sleep 600'", "--detach")
     wait_until("restic reads the dump", lambda: began.exists() and locks(directory / "store"))
     cluster.goatctl("volume", "cancel", "data")
     wait_until("the backup and its lock are gone", lambda: not cluster.active_transfers() and not locks(directory / "store"))
