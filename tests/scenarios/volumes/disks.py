@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, Cluster, started_cluster
-from support.programs import run
+from support.programs import expect, run
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker]
@@ -88,3 +88,12 @@ def test_a_reader_does_not_hold_the_empty_directory_for_the_writer(cluster: Clus
     with mounted(directory / "disk", directory / "point"):
         assert rows(cluster) == "rows"
         cluster.remove_services()
+
+
+def test_an_import_stops_no_task_for_a_disk_that_it_cannot_replace(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data")
+    (task,) = cluster.running("db")
+    (directory / "db").write_text("rows")
+    with mounted(cluster.files("data"), cluster.files("data")):
+        expect(cluster.refusal("volume", "import", "data", directory, "--force"), "that directory cannot be replaced")
+    assert [row["id"] for row in cluster.running("db")] == [task["id"]]

@@ -96,6 +96,13 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
             dir.display()
         )));
     }
+    if mount_points::is_mount_point(&dir) {
+        return Err(Error::permanent(format!(
+            "a file system is mounted at {}, so that directory cannot be replaced; unmount it while the service is stopped, or \
+             choose another node",
+            dir.display()
+        )));
+    }
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     // Once the tasks have stopped, the exchange waits for a reader that has come since.
     let is_preparing = order.phase == TransferPhase::Preparing.wire_name();
