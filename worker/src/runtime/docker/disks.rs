@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::volume_records::{bound_directory, has_data};
-use super::volumes::way_to_empty_start;
 use crate::persistence::durable;
 use crate::runtime::{Error, mount_points};
 use crate::task::StartRequest;
@@ -86,6 +85,16 @@ impl Disks {
             way_to_empty_start(request)
         );
         Err(Error::failed(FailureReason::VolumeMissing, problem))
+    }
+}
+
+/// Returns how a user lets a task start with an empty path.
+pub(super) fn way_to_empty_start(request: &StartRequest) -> String {
+    // The option would untie the service from its other data, too.
+    if volume::binding_mounts(&request.spec).chain(volume::path_mounts(&request.spec)).count() > 1 {
+        "create any file in that path".into()
+    } else {
+        format!("`goatctl service update {} --allow-empty-volumes`", request.meta.service)
     }
 }
 

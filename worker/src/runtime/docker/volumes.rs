@@ -21,7 +21,7 @@ use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_daemon, call_if_exists, with_timeout};
-use super::disks::Disks;
+use super::disks::{Disks, way_to_empty_start};
 use super::volume_records::{self, has_data};
 use super::{DockerRuntime, compose_writers};
 use crate::runtime::Error;
@@ -134,16 +134,6 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
     check_devices(runtime, request).await?;
     compose_writers::check(runtime, request).await?;
     check_former_writers(runtime, request).await
-}
-
-/// Returns how a user lets a task start with an empty path.
-pub(super) fn way_to_empty_start(request: &StartRequest) -> String {
-    // The option would untie the service from its other data, too.
-    if volume::binding_mounts(&request.spec).chain(volume::path_mounts(&request.spec)).count() > 1 {
-        "create any file in that path".into()
-    } else {
-        format!("`goatctl service update {} --allow-empty-volumes`", request.meta.service)
-    }
 }
 
 /// Docker ignores the options of a mount whose volume exists, and the task would get other data than its spec names.
