@@ -12,6 +12,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::model::image::listed_reference;
+use crate::model::node::DISK_PRESSURE;
 use crate::model::{
     Availability, Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId,
     Version, volume,
@@ -86,6 +87,8 @@ pub struct PlacementRequest<'a> {
     pub followers: &'a [Follower<'a>],
     /// See [`State::resumes_on`].
     pub resumes_on: Option<NodeId>,
+    /// Whether no other node fits, so that the task may start again on a nearly full disk.
+    pub tolerates_disk_pressure: bool,
     /// The tasks that transfers have stopped, and whose room is kept.
     pub returning: &'a [&'a Task],
 }
@@ -260,6 +263,7 @@ impl<'a> Scheduler<'a> {
             followers,
             // For a task that has a node, an eviction asks whether it could go elsewhere.
             resumes_on: self.state.resumes_on(task).filter(|_| task.node.is_none()),
+            tolerates_disk_pressure: false,
             returning: &self.returning,
         };
         let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
@@ -273,6 +277,7 @@ impl<'a> Scheduler<'a> {
         } else {
             self.compare_all(&request)
         };
+        let best = best.or_else(|| self.last_node_under_pressure(&request));
         let Some(node) = best.and_then(|best| self.state.node(best)) else {
             return Err(filter::count(self.candidates.for_request(&request), &request));
         };
@@ -284,6 +289,18 @@ impl<'a> Scheduler<'a> {
         let incumbent = self.state.predecessor_of(request.task)?;
         let node = self.state.node(incumbent.node.filter(|_| incumbent.spec_version != request.task.spec_version)?)?;
         filter::first_refusal(&self.candidates.get(node), request).is_none().then_some(node.id)
+    }
+
+    /// Returns the node of the slot's last task, if only disk pressure keeps the next one from it. The service would stay down otherwise.
+    fn last_node_under_pressure(&self, request: &PlacementRequest<'_>) -> Option<NodeId> {
+        // Evictions and moves ask whether a task could go elsewhere.
+        if request.task.node.is_some() || !self.moved_volumes.is_empty() {
+            return None;
+        }
+        let node = self.state.node(self.state.restarts_on(request.task)?)?;
+        let tolerant = PlacementRequest { tolerates_disk_pressure: true, ..*request };
+        let is_pressed = node.inventory.conditions.contains(DISK_PRESSURE);
+        (is_pressed && filter::first_refusal(&self.candidates.get(node), &tolerant).is_none()).then_some(node.id)
     }
 
     /// Returns how often a node was examined so far: the measure of the scheduler's work.
@@ -381,6 +398,7 @@ impl<'a> Scheduler<'a> {
             awaited: None,
             followers: &[],
             resumes_on: None,
+            tolerates_disk_pressure: false,
             returning: &[],
         };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);

@@ -291,8 +291,9 @@ impl<'a> PlanChecker<'a> {
             }
         };
         ensure(is_open, "assigns to a node that is draining or paused")?;
+        let returns = resumes || self.state.restarts_on(task) == Some(id);
         let is_fit =
-            node.inventory.can_start(spec, self.state.format()) || (resumes && node.inventory.can_resume(spec));
+            node.inventory.can_start(spec, self.state.format()) || (returns && node.inventory.can_resume(spec));
         ensure(is_fit, "assigns to a node with a condition that excludes the task")?;
         let row = *self.rows.services.get(&service).ok_or("assigns a task of a service that does not exist")?;
         ensure(!row.removed, "assigns a task of a removed service")?;

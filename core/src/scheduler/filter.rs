@@ -129,7 +129,9 @@ impl Filter {
             }
             Self::Active => node.availability != Availability::Drain,
             Self::Unpaused => node.availability != Availability::Pause || request.resumes_on == Some(node.id),
-            Self::Condition if request.resumes_on == Some(node.id) => node.inventory.can_resume(request.spec),
+            Self::Condition if request.resumes_on == Some(node.id) || request.tolerates_disk_pressure => {
+                node.inventory.can_resume(request.spec)
+            }
             Self::Condition => node.inventory.can_start(request.spec, request.state.format()),
             Self::Driver => node.inventory.drivers.contains(&request.spec.driver),
             // A successor would be cancelled there as misplaced, and created again without end.

@@ -172,6 +172,7 @@ fn can_start_on(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
 fn is_healthy(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {
     let (Some(node), Some(spec)) = (apply.state.node(id), apply.state.spec_of(task)) else { return false };
     node.inventory.can_start(spec, apply.state.format())
+        || (node.inventory.can_resume(spec) && apply.state.restarts_on(task) == Some(id))
 }
 
 fn satisfies_placement(apply: &Apply<'_>, id: NodeId, task: &Task) -> bool {

@@ -58,6 +58,21 @@ fn no_task_is_placed_on_a_node_under_disk_pressure() {
 }
 
 #[test]
+fn a_task_restarts_under_disk_pressure_only_if_no_other_node_fits() {
+    for (nodes, reason, stays) in [(1, "exit", true), (2, "exit", false), (1, "disk-full", false)] {
+        let mut leader = Leader::running(nodes, spec("web", 1));
+        let node = leader.newest(WEB, 1).node.expect("placed");
+        condition(&mut leader, node, &["disk-pressure"]);
+        let (_, wait_ms) = fail(&mut leader, reason);
+        leader.settle_after(wait_ms);
+        assert_eq!(leader.newest(WEB, 1).node == Some(node), stays, "{nodes} {reason}");
+        let other = leader.service(2, spec("api", 1));
+        leader.settle();
+        assert_ne!(leader.newest(other, 1).node, Some(node), "a new service is no restart");
+    }
+}
+
+#[test]
 fn a_node_with_a_failed_runtime_keeps_its_tasks_and_gets_no_new_ones() {
     let mut leader = Leader::running(2, spec("web", 1));
     let node = leader.newest(WEB, 1).node.expect("placed");

@@ -33,15 +33,29 @@ def cluster(programs: Path) -> Iterator[Cluster]:
             run("umount", "--lazy", disk)
 
 
+def fill_disk(cluster: Cluster) -> None:
+    disk = shutil.disk_usage(cluster.root)
+    assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
+    run("fallocate", "--length", disk.free - FREE_BYTES, cluster.root / "filler")
+    wait_until("the nodes report the pressure", lambda: cluster.goatctl("node", "ls").count("disk-pressure") == len(WORKERS))
+
+
+def test_a_task_starts_again_after_a_crash_on_a_full_node(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    (cluster.files("data") / "db").write_text("rows")
+    (crashed,) = cluster.running("db")
+    fill_disk(cluster)
+    cluster.docker(crashed["node"], f"/containers/{crashed['container_id']}/kill", "-X", "POST")
+    wait_until("another task runs", lambda: any(task["id"] != crashed["id"] for task in cluster.running("db")), timeout=60)
+    assert cluster.goatctl("exec", "db.1", "cat", "/data/db") == "rows"
+
+
 def test_a_task_starts_again_after_a_backup_on_a_full_node(cluster: Cluster) -> None:
     cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     (cluster.files("data") / "db").write_text("rows")
     (stopped,) = cluster.running("db")
-    disk = shutil.disk_usage(cluster.root)
-    assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
-    run("fallocate", "--length", disk.free - FREE_BYTES, cluster.root / "filler")
-    wait_until("the nodes report the pressure", lambda: cluster.goatctl("node", "ls").count("disk-pressure") == len(WORKERS))
+    fill_disk(cluster)
     store = cluster.root / "store"
     cluster.goatctl("volume", "backup", "data", "--stop", "--store", store, "--password-secret", "password", "--monitor", "0")
     (task,) = cluster.running("db")

@@ -15,7 +15,8 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::id::mix;
 use crate::model::transfer::{Transfer, TransferPhase};
 use crate::model::{
-    Availability, Cause, Desired, Handover, Mode, NodeId, Task, TaskId, TaskLease, TaskState, UpdateOrder, volume,
+    Availability, Cause, Desired, FailureReason, Handover, Mode, NodeId, Task, TaskId, TaskLease, TaskState,
+    UpdateOrder, volume,
 };
 use crate::state::apply::Apply;
 use crate::state::command::NewTask;
@@ -70,6 +71,17 @@ impl State {
         }
         let last = self.last_start(task)?;
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
+    }
+
+    /// Returns the node on which the task's slot has run last, if the task may start there again despite disk pressure. Such a restart
+    /// needs hardly any space. A successor has an incumbent that goes on, and a task that lacked space would only fail again.
+    pub(crate) fn restarts_on(&self, task: &Task) -> Option<NodeId> {
+        let before = self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.id != task.id)?;
+        let lacked_space = before.failure_reason() == Some(FailureReason::DiskFull);
+        if self.format() < LIVES_FORMAT || task.handover.is_some() || lacked_space {
+            return None;
+        }
+        self.last_start(task)?.node
     }
 
     /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
