@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
 use goat_testcluster::cli::control::ControlClient;
-use goat_testcluster::cluster::layout::RuntimeKind;
-use goat_testcluster::cluster::{echo, leftovers, runtime};
-use goat_tests::cluster::{Cluster, Output};
+use goat_testcluster::cluster::layout::{Layout, RuntimeKind};
+use goat_testcluster::cluster::{Options, echo, leftovers, runtime, subnet};
+use goat_tests::cluster::{Cluster, Output, has_docker};
 use goat_tests::wait::until;
 
 use common::{echoes, free_port, kill_supervisor, left_over};
@@ -189,4 +189,33 @@ async fn a_container_that_is_still_being_created_is_removed_as_well() {
     std::thread::sleep(Duration::from_millis(2 * DELAY_MS));
     assert_eq!(created(), before, "no further requests");
     assert_eq!(containers(&nodes).await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_ends_leaves_the_image_to_one_that_starts() {
+    if !has_docker() {
+        return;
+    }
+    let binaries = Options::binaries().expect("a test has a path");
+    let subnets = [(); 2].map(|()| subnet::take_subnet().expect("a subnet is free"));
+    let layout =
+        |lock: &subnet::SubnetLock| Layout { subnet: lock.subnet, runtime: RuntimeKind::Docker, ..Layout::default() };
+    let [mut ending, mut starting] = subnets.each_ref().map(layout);
+    echo::provide_image(&ending, &binaries).await.expect("the image is built");
+    // The start meets another step of the end in each round.
+    for requests in 0..10 {
+        let start = async {
+            for _ in 0..requests {
+                images().await;
+            }
+            echo::provide_image(&starting, &binaries).await
+        };
+        let (released, provided) = tokio::join!(echo::release_image(&ending), start);
+        released.and(provided).expect("both succeed");
+        for name in [echo::image(), "goat-echo:1"] {
+            assert!(machine().inspect_image(name).await.is_ok(), "{name} is missing in round {requests}");
+        }
+        std::mem::swap(&mut ending, &mut starting);
+    }
+    echo::release_image(&ending).await.expect("the names are removed");
 }

@@ -11,11 +11,14 @@
 //!
 //! A cluster that ends removes its own name, then the first name if no cluster uses the image any more, and the last
 //! name if no cluster is left. Names are removed without force, so an image with existing containers stays.
+//! Only one cluster changes the names at a time.
 
 use std::collections::HashMap;
 use std::hash::Hasher;
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use bollard::{Docker, query_parameters as query};
 use bytes::Bytes;
@@ -26,6 +29,8 @@ use crate::Error;
 use crate::cluster::Options;
 use crate::cluster::layout::{Layout, Member, RuntimeKind};
 use crate::cluster::runtime::docker_of;
+use crate::cluster::subnet::reserve_name;
+use crate::patience::Patience;
 
 pub const SERVICE: &str = "echo";
 /// The port on each worker's address and inside containers.
@@ -36,6 +41,9 @@ const LATEST_IMAGE: &str = "goat-echo:1";
 /// Image label with the fingerprint of the binary.
 const LABEL: &str = "io.goat.testcluster.echo";
 const HOW_TO_BUILD: &str = "run testcluster/run once, which builds it";
+/// The holder of the lock may have to build the image.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the spec of an echo service without a published port, so that a node can run any number of replicas.
 pub fn spec(name: &str, runtime: RuntimeKind, replicas: u32, program: &Path) -> v1::ServiceSpec {
@@ -107,12 +115,23 @@ pub async fn provide_image(layout: &Layout, binaries: &Path) -> Result<(), Error
         return Ok(());
     }
     let client = docker_of(layout, Member::Worker(1))?;
+    let _lock = lock_names().await?;
     ensure_image_at(&client, binaries).await?;
     for name in [name_in_use(layout), LATEST_IMAGE.to_owned()] {
         tag(&client, image(), &name).await?;
     }
-    // A cluster that ended concurrently may have removed the name before it was marked as used.
-    ensure_image_at(&client, binaries).await
+    Ok(())
+}
+
+/// Waits until no other cluster changes the names. One that ends would otherwise remove those that it has just seen unused.
+async fn lock_names() -> Result<UnixListener, Error> {
+    let locked = Patience::new(LOCK_TIMEOUT, LOCK_INTERVAL).retry(async || reserve_name("echo").ok_or(())).await;
+    locked.map_err(|()| {
+        Error::failed(format!(
+            "another test cluster has been changing the image of echo for {} s; check that Docker responds",
+            LOCK_TIMEOUT.as_secs()
+        ))
+    })
 }
 
 /// Whether the workers share a daemon with other users.
@@ -126,6 +145,7 @@ pub async fn release_image(layout: &Layout) -> Result<(), Error> {
         return Ok(());
     }
     let client = docker_of(layout, Member::Worker(1))?;
+    let _lock = lock_names().await?;
     let own = list_names(&client).await?;
     for name in own.iter().filter(|name| name.ends_with(&subnet_suffix(layout.subnet))) {
         remove(&client, name).await?;

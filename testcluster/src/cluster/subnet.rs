@@ -23,11 +23,16 @@ pub struct SubnetLock {
     _socket: UnixListener,
 }
 
+/// Reserves a name among all test clusters until the socket is dropped. Returns `None` if another one has it.
+pub(super) fn reserve_name(name: &str) -> Option<UnixListener> {
+    let address = SocketAddr::from_abstract_name(format!("goat-testcluster-{name}")).ok()?;
+    UnixListener::bind_addr(&address).ok()
+}
+
 /// Reserves a subnet that no other test cluster uses.
 pub fn take_subnet() -> Result<SubnetLock, Error> {
     let found = SUBNETS.into_iter().find_map(|subnet| {
-        let name = SocketAddr::from_abstract_name(format!("goat-testcluster-subnet-{subnet}")).ok()?;
-        let socket = UnixListener::bind_addr(&name).ok()?;
+        let socket = reserve_name(&format!("subnet-{subnet}"))?;
         // The subnet may be in use by processes that a killed supervisor left, or that were started manually.
         let is_used = listeners().any(|(ip, port)| {
             let of_members = port == ADVERTISED_PORT || port == LISTEN_PORT;
