@@ -111,7 +111,12 @@ pub(super) async fn run(
     } else {
         warn_of_tiny_dump(job, name, dump_bytes).await;
     }
-    spool.complete()
+    // The mark has shown that the end has arrived.
+    if !has_mark {
+        spool.check_end()?;
+    }
+    spool.complete();
+    Ok(())
 }
 
 /// Appends the command's output to the spool, and returns its length. Fails unless the command has succeeded.

@@ -74,16 +74,20 @@ impl Spool {
         Ok(())
     }
 
-    /// Ends the input. Fails if its end may be missing.
-    pub fn complete(&self) -> Result<(), Error> {
+    /// Fails if a wait for the reader may have cost the end of the input.
+    pub fn check_end(&self) -> Result<(), Error> {
         let Positions { written, stalled_at, .. } = *self.positions.borrow();
         if stalled_at.is_some_and(|offset| written - offset < IN_TRANSIT_BYTES) {
             return Err(Error::permanent(
                 "the dump may lack its end, since the store was slow and the disk of the worker's data directory is full; make room there",
             ));
         }
-        self.positions.send_modify(|at| at.is_complete = true);
         Ok(())
+    }
+
+    /// Ends the input.
+    pub fn complete(&self) {
+        self.positions.send_modify(|at| at.is_complete = true);
     }
 
     /// Writes all input to a program. Never returns if that program ends first, since only it can say why.
@@ -133,7 +137,8 @@ mod tests {
         for part in input.chunks(70_001) {
             spool.append(Bytes::copy_from_slice(part)).await.expect("the disk has room");
         }
-        spool.complete().expect("it has not waited");
+        spool.check_end().expect("it has not waited");
+        spool.complete();
         let mut output = Vec::new();
         spool.pass_on(&mut output).await.expect("it is read");
         assert!(output == input);
