@@ -73,6 +73,19 @@ fn a_task_restarts_under_disk_pressure_only_if_no_other_node_fits() {
 }
 
 #[test]
+fn no_other_image_is_pulled_under_disk_pressure() {
+    let mut leader = Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), ..spec("web", 1) });
+    let node = leader.newest(WEB, 1).node.expect("placed");
+    condition(&mut leader, node, &["disk-pressure"]);
+    leader.fail(leader.newest(WEB, 1).id, "exit");
+    leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
+    leader.settle_after(60_000);
+    assert_eq!(leader.newest(WEB, 1).node, None);
+    condition(&mut leader, node, &[]);
+    assert_eq!(leader.newest(WEB, 1).node, Some(node));
+}
+
+#[test]
 fn a_node_with_a_failed_runtime_keeps_its_tasks_and_gets_no_new_ones() {
     let mut leader = Leader::running(2, spec("web", 1));
     let node = leader.newest(WEB, 1).node.expect("placed");

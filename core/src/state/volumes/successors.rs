@@ -81,7 +81,10 @@ impl State {
         if self.format() < LIVES_FORMAT || task.handover.is_some() || lacked_space {
             return None;
         }
-        self.last_start(task)?.node
+        let last = self.last_start(task)?;
+        // The pull of another image would take the last space.
+        let image = |task: &Task| self.spec_of(task).map(|spec| spec.image_reference());
+        last.node.filter(|_| image(last) == image(task))
     }
 
     /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
