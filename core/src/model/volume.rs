@@ -83,6 +83,9 @@ pub struct Volume {
     /// without any is a substitute that a person has created since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_marked: bool,
+    /// Whether a task has used this copy, and the managers know of none, as after a recovery from an earlier snapshot.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_unknown_user: bool,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -161,6 +164,7 @@ impl Volume {
             is_only_read: false,
             last_use: Version(0),
             is_marked: false,
+            has_unknown_user: false,
         }
     }
 

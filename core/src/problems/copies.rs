@@ -13,7 +13,8 @@ pub fn copy_warnings(state: &State) -> Vec<String> {
         |row: &&Volume| if row.is_spare && !row.is_made_for_reader() { !row.is_untied } else { row.is_diverged };
     let spares = state.volumes().after(None).filter(is_left).filter(is_ready);
     let gone = state.volumes().after(None).filter_map(|row| former_node_warning(state, row));
-    let mut copies = gone.chain(spares.filter_map(|spare| warning(state, spare)));
+    let unknown = state.volumes().after(None).filter(is_ready).filter_map(|row| unknown_user_warning(state, row));
+    let mut copies = gone.chain(unknown).chain(spares.filter_map(|spare| warning(state, spare)));
     let mut warnings: Vec<String> = copies.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(copies.count()).filter(|count| *count > 0);
     warnings.extend(more.map(|count| format!("{count} more unused copies need attention: `goatctl volume ls`")));
@@ -34,6 +35,17 @@ fn former_node_warning(state: &State, copy: &Volume) -> Option<String> {
     Some(format!(
         "the volume {name} is on the former node {on}, and has no backup; join a worker that has its data, or give that up with \
          `goatctl volume rm {name} --node {node} --forget`"
+    ))
+}
+
+fn unknown_user_warning(state: &State, copy: &Volume) -> Option<String> {
+    let Volume { name, node_name: on, .. } = copy;
+    if !copy.has_unknown_user || copy.is_spare || state.services_mounting(name).next().is_some() {
+        return None;
+    }
+    Some(format!(
+        "no service mounts the volume {name} on {on}, but tasks that the managers do not know have used it; if a service got it \
+         after the snapshot, apply that change again; `goatctl volume rm {name} --node {on}` deletes its data"
     ))
 }
 

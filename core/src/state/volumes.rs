@@ -323,12 +323,12 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         // A task that reads the copy of any node has no say in which one is the volume.
         let is_reader = is_untied && !writes(state, task, &name);
         let row = match state.volumes.get(&name, node.id) {
-            Some(row) if is_reader && row.claimed_by.is_none() => continue,
-            Some(row) if is_reader => Volume { claimed_by: None, ..row.clone() },
+            Some(row) if is_reader && row.claimed_by.is_none() && !row.has_unknown_user => continue,
+            Some(row) if is_reader => Volume { claimed_by: None, has_unknown_user: false, ..row.clone() },
             Some(row) => {
                 let is_untied = is_untied && (row.is_untied || row.is_spare);
                 let has_same_use = !row.is_spare && !row.is_only_read && row.is_untied == is_untied;
-                if row.claimed_by.is_none() && has_same_use && last_use <= row.last_use {
+                if row.claimed_by.is_none() && !row.has_unknown_user && has_same_use && last_use <= row.last_use {
                     continue;
                 }
                 Volume {
@@ -338,6 +338,7 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     is_diverged: false,
                     is_untied,
                     is_only_read: false,
+                    has_unknown_user: false,
                     last_use: last_use.max(row.last_use),
                     ..row.clone()
                 }

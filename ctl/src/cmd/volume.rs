@@ -74,6 +74,7 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     volumes.retain(|volume| volume.services.is_empty());
     rollback_data::keep_needed(&context.client, &mut volumes).await?;
     keep_set_aside(&mut volumes);
+    keep_with_unknown_user(&mut volumes);
     if !force {
         print_stderr("nothing was deleted; --force deletes these volumes with their data");
         return print(context, &volumes).await;
@@ -102,6 +103,16 @@ fn keep_set_aside(unused: &mut Vec<Volume>) {
         ));
         // Without the copy in use, the next task would start with the one that was set aside.
         unused.retain(|other| other.name != name || other.is_spare);
+    }
+}
+
+/// Takes the volumes that only seem unused, since the managers have lost their services, out of a list, and names them.
+fn keep_with_unknown_user(unused: &mut Vec<Volume>) {
+    for Volume { name, node, .. } in unused.extract_if(.., |volume| volume.has_unknown_user && !volume.is_spare) {
+        print_stderr(&format!(
+            "note: {name} stays, since tasks that the managers do not know have used it; `goatctl volume rm {name} --node {node}` \
+             deletes it"
+        ));
     }
 }
 

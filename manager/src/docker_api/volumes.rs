@@ -86,6 +86,7 @@ mod tests {
             is_untied: false,
             is_only_read: false,
             is_marked: false,
+            has_unknown_user: false,
             last_use: Default::default(),
         };
         let described = describe(&row);

@@ -69,6 +69,23 @@ def test_recovered_managers_find_a_move_of_a_service_that_they_do_not_know(clust
     assert rows(cluster) == "new"
 
 
+def test_a_volume_from_after_the_snapshot_is_named_and_not_pruned(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.remove_services()
+    cluster.create_container_service("db", ":", "--mount", "later:/data")
+    (cluster.files("later") / "db").write_text("new")
+    recover(cluster, directory / "snapshot")
+    assert rows(cluster) == "old"
+    wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
+    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays, since tasks that the managers do not know")
+    cluster.remove_services()
+    cluster.create_container_service("db", ":", "--mount", "later:/data")
+    assert rows(cluster) == "new"
+    cluster.remove_services()
+    assert "no service mounts" not in cluster.goatctl("status")
+    assert "later" in cluster.goatctl("volume", "prune", "--force")
+
+
 def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluster, directory: Path) -> None:
     back_up(cluster, directory)
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
