@@ -35,10 +35,12 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(way_back) = way_back(state, row, now_ms) {
         return Some(Vec::from_iter(problem.into_iter().chain([way_back])).join("; "));
     }
-    let is_unmounted = state.only_copy(volume).is_ok() && state.services_mounting(volume).next().is_none();
+    let exists = state.volumes().copies(volume.clone()).next().is_some();
+    let is_unmounted = (state.only_copy(volume).is_ok() || !exists) && state.services_mounting(volume).next().is_none();
     if row.settings.schedule.is_some() && is_unmounted {
+        let fact = if exists { "no service mounts" } else { "does not exist" };
         let unused = format!(
-            "a schedule saves the volume {volume}, which no service mounts; if another volume has taken its place, set up backups \
+            "a schedule saves the volume {volume}, which {fact}; if another volume has taken its place, set up backups \
              for that; `goatctl volume backup {volume} --forget` ends these"
         );
         return Some(Vec::from_iter(problem.into_iter().chain([unused])).join("; "));

@@ -271,6 +271,8 @@ fn a_schedule_for_a_volume_that_its_service_has_left_is_reported() {
     leader.done(Action::RemoveService { id: DB });
     leader.run_workers();
     assert!(warnings(&leader).contains("which no service mounts"), "{}", warnings(&leader));
+    leader.done(Action::RemoveVolume { name: "data".into(), node: SOURCE });
+    assert!(warnings(&leader).contains("which does not exist"), "{}", warnings(&leader));
 }
 
 #[test]
