@@ -135,6 +135,11 @@ pub struct RequiredData {
     pub is_marked: bool,
 }
 
+/// Whether the option `o` of a local volume makes it a bind mount of its `device`.
+pub fn is_bind(flags: &str) -> bool {
+    flags.split(',').any(|flag| matches!(flag, "bind" | "rbind"))
+}
+
 /// Returns the name under which a path with data of a service is recorded. Two services may use one path on different nodes.
 pub fn path_record(path: &str, service: &str) -> String {
     format!("{path}:{service}")

@@ -74,7 +74,7 @@ fn a_task_restarts_under_disk_pressure_only_if_no_other_node_fits() {
 
 #[test]
 fn no_other_image_is_pulled_under_disk_pressure() {
-    let mut leader = Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), ..spec("web", 1) });
+    let mut leader = Leader::running(1, spec("web", 1));
     let node = leader.newest(WEB, 1).node.expect("placed");
     condition(&mut leader, node, &["disk-pressure"]);
     leader.fail(leader.newest(WEB, 1).id, "exit");

@@ -414,6 +414,11 @@ pub fn writer_of<'a>(spec: &'a ServiceSpec, source: &str) -> Option<&'a Mount> {
     volume::exclusive_mounts(spec).find(|mount| Path::new(&source_of(mount, spec)) == Path::new(source))
 }
 
+/// Whether `apply` has built the image, which then has the name of its service.
+pub fn is_built(spec: &ServiceSpec) -> bool {
+    spec.image == spec.name
+}
+
 pub fn has_tasks(spec: &ServiceSpec) -> bool {
     spec.mode != Mode::Replicated { replicas: 0 }
 }

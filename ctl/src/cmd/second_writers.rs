@@ -5,7 +5,7 @@ use std::fmt;
 use goat_core::model::volume::exclusive_mounts;
 use goat_core::model::{Mode, Mount, ServiceSpec};
 
-use super::changed_mounts::{describe, has_tasks, is_writing, source_of, writer_of};
+use super::changed_mounts::{describe, has_tasks, is_built, is_writing, source_of, writer_of};
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -91,7 +91,6 @@ pub async fn warn(client: &Client, before: &ServiceSpec, spec: &ServiceSpec) {
 
 /// Whether two services run one image with different commands, as a web server and its worker do, and a renamed service does not.
 fn are_roles_of_one_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    let is_built = |spec: &ServiceSpec| spec.image == spec.name;
     (a.image == b.image || (is_built(a) && is_built(b))) && (a.command != b.command || a.args != b.args)
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use goat_compose_file::{Project, clean_path};
 use goat_core::model::ContainerOptions;
-use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY, SHARED_FILE_SYSTEMS, split_path_record};
+use goat_core::model::volume::{PROPAGATIONS, SHARED_CONSISTENCY, SHARED_FILE_SYSTEMS, is_bind, split_path_record};
 use goat_proto::v1;
 use goat_system::size::parse_bytes;
 
@@ -172,8 +172,7 @@ impl<'a> Volumes<'a> {
     /// Compose resolves a relative `device` against the project, but a node against its root.
     fn check_device(&self, volume: &Field<'_>, name: &str, options: &v1::VolumeOptions) {
         let Some(device) = options.options.get("device") else { return };
-        let is_bind =
-            options.options.get("o").is_some_and(|all| all.split(',').any(|it| matches!(it, "bind" | "rbind")));
+        let is_bind = options.options.get("o").is_some_and(|flags| is_bind(flags));
         if is_bind && options.options.get("type").is_some_and(|kind| SHARED_FILE_SYSTEMS.contains(&kind.as_str())) {
             volume.warn("with this `type`, tasks may start on any node; unless all nodes share that directory, use `type: none`");
         }

@@ -188,7 +188,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 let is_diverged =
                     left_at_ms > 0 || (is_spare && apply.state.only_copy(&found.name).is_ok_and(is_other_life));
                 // Its service may have got it after the snapshot, and run with an earlier volume now.
-                let has_unknown_user = !is_spare && found.last_use.0 > 0;
+                let has_unknown_user = found.last_use.0 > 0;
                 Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row }
             }
             Some(Effect::Delete) => {

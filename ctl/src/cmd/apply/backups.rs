@@ -90,7 +90,7 @@ impl BackupChanges {
         let volumes = client.list_volumes().await?;
         for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {
             print_stderr(&format!(
-                "warning: the volume {name} starts empty, although it has backups; `goatctl volume restore {name}` brings its data back"
+                "warning: the volume {name} starts empty, although it has backups; to bring its data back, run `goatctl volume restore {name}`, which needs --force"
             ));
         }
         Ok(())

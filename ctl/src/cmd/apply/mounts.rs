@@ -11,7 +11,7 @@ use goat_core::model::{Mount, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::findings::Findings;
-use crate::cmd::changed_mounts::{self, KnownData, MountChange, mount_at, source_of};
+use crate::cmd::changed_mounts::{self, KnownData, MountChange, is_built, mount_at, source_of};
 use crate::cmd::file::version;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack, StackFile};
@@ -227,9 +227,8 @@ fn volume_key<'a>(mount: &'a Mount, spec: &ServiceSpec) -> Option<&'a str> {
     (start.replace('_', "-") == *stack).then(|| key.trim_start_matches("__copy").trim_start_matches("__data"))
 }
 
-/// Whether two services have versions of one image. An image that is built has the name of its service.
+/// Whether two services have versions of one image.
 pub fn has_same_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    let is_built = |spec: &ServiceSpec| spec.image == spec.name;
     ImageReference::split(&a.image).short_name() == ImageReference::split(&b.image).short_name()
         || (is_built(a) && is_built(b))
 }

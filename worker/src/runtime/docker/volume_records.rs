@@ -157,7 +157,7 @@ pub(super) fn mount_point(volume: &Volume) -> Option<&Path> {
 
 /// Returns the directory of the node to which the options of a local volume bind it.
 pub(super) fn bound_directory<'a>(option: impl Fn(&str) -> Option<&'a String>) -> Option<&'a String> {
-    let is_bind = option("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+    let is_bind = volume::is_bind(option("o")?);
     option("device").filter(|device| is_bind && device.starts_with('/'))
 }
 
