@@ -6,6 +6,7 @@
 
 mod access;
 pub mod docker;
+pub(crate) mod fstab;
 pub(crate) mod host;
 pub(crate) mod mount_points;
 pub mod process;

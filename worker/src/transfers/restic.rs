@@ -38,6 +38,7 @@ use tracing::debug;
 
 use super::file_search::has_entries;
 use super::job::{Error, Machine, blocking};
+use crate::runtime::fstab::Fstab;
 use crate::runtime::process::supervise::reset_oom_score;
 use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, is_silent, repository_in};
 use snapshot::{SIZE_TAG, Snapshot, TAG};
@@ -222,6 +223,7 @@ impl<'a> Restic<'a> {
         match listed {
             Err(error) if may_create && is_absent(&error) => {
                 self.check_has_no_keys().await?;
+                self.check_is_mounted().await?;
                 // The store has answered, and its creation takes several requests in a row.
                 self.run(&["init"], LIST_TIMEOUT).await?;
                 Ok(Vec::new())
@@ -271,6 +273,22 @@ impl<'a> Restic<'a> {
             None => self.read_version().await?,
         };
         Ok(output.split_whitespace().nth(1).and_then(parse_version).is_some_and(|found| found >= SIZES_VERSION))
+    }
+
+    /// Refuses to create a store on the node's own disk in place of a share. The share would later hide its backups.
+    async fn check_is_mounted(&self) -> Result<(), Error> {
+        let store = self.store().to_owned();
+        if !store.starts_with('/') {
+            return Ok(());
+        }
+        blocking(move || match Fstab::read().missing_mount(Path::new(&store)) {
+            None => Ok(()),
+            Some(point) => Err(Error::permanent(format!(
+                "the store {store} is not created, since /etc/fstab has a file system at {point:?} that is not mounted; mount it, or \
+                 name another store"
+            ))),
+        })
+        .await
     }
 
     /// Refuses a directory that has lost only its file `config`. Before 0.17, restic would give it a second master key.

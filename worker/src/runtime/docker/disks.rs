@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::volume_records::{bound_directory, has_data};
 use crate::persistence::durable;
+use crate::runtime::fstab::Fstab;
 use crate::runtime::{Error, mount_points};
 use crate::task::StartRequest;
 
@@ -41,7 +42,9 @@ impl Disks {
     /// Returns the mount point of a path's disk, if that is not mounted and the path has no file without it. Blocks.
     pub fn missing_disk(&self, path: &Path) -> Option<PathBuf> {
         let disk = self.record.lock().mount_points.get(path)?.clone();
-        (!mount_points::is_mount_point(&disk) && !has_files(path)).then_some(disk)
+        // A bind mount also succeeds on the empty directory below a disk.
+        let missing = if mount_points::is_mount_point(&disk) { Fstab::read().missing_mount(&disk)? } else { disk };
+        (!has_files(path)).then_some(missing)
     }
 
     /// A task also starts if this fails. Blocks.
