@@ -2,13 +2,14 @@
 
 import contextlib
 import json
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
-from support.programs import expect, output_of_failure, run
+from support.programs import expect, output_of_failure, run, started
 from support.projects import Project, service
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import count, create_db, other_than, wait_for_writer
@@ -208,6 +209,32 @@ def test_a_move_stops_nothing_if_the_target_lacks_a_local_network(cluster: Clust
         move = ["volume", "move", "data", "--to", other_than(home), "--wait-timeout", "30s"]
         expect(cluster.refusal(*move), "nothing was stopped", 'no Docker network "by-hand"')
         assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+
+
+@contextlib.contextmanager
+def log_server(cluster: Cluster, worker: str, directory: Path) -> Iterator[None]:
+    """Listens on port 514 of a node's loopback."""
+    program = "import signal, socket; server = socket.create_server(('127.0.0.1', 514)); print('ready', flush=True); signal.pause()"
+    log = directory / f"{worker}.log"
+    with started(*cluster.in_namespace(f"d{worker[1:]}"), sys.executable, "-c", program, log=log):
+        wait_until("the log server listens", lambda: "ready" in log.read_text())
+        yield
+
+
+def test_a_move_stops_nothing_if_the_target_cannot_reach_the_log_server(cluster: Cluster, directory: Path) -> None:
+    logging = ["--log-driver", "syslog", "--log-opt", "syslog-address=tcp://127.0.0.1:514"]
+    move = ["volume", "move", "data", "--to", "w2", "--monitor", "0", "--wait-timeout", "30s"]
+    with log_server(cluster, "w1", directory):
+        for worker in WORKERS[1:]:
+            cluster.goatctl("node", "pause", worker)
+        cluster.create_container_service("db", ":", "--mount", "data:/data", *logging)
+        cluster.goatctl("node", "activate", "w2")
+        (task,) = cluster.running("db")
+        expect(cluster.refusal(*move), "nothing was stopped", "logging driver")
+        assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+        with log_server(cluster, "w2", directory):
+            cluster.goatctl(*move)
+            assert [row["node"] for row in cluster.running("db")] == ["w2"]
 
 
 def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:

@@ -8,6 +8,7 @@ pub(super) mod foreign;
 pub(super) mod forgotten;
 pub(super) mod inspect;
 pub(super) mod labels;
+mod log_server;
 mod permit;
 mod ports;
 pub(super) mod resume;

@@ -112,7 +112,7 @@ pub(super) fn gpus(ids: Vec<String>) -> DeviceRequest {
     DeviceRequest { device_ids: Some(ids), capabilities: Some(vec![vec!["gpu".into()]]), ..DeviceRequest::default() }
 }
 
-fn log_config(options: &ContainerOptions) -> HostConfigLogConfig {
+pub(super) fn log_config(options: &ContainerOptions) -> HostConfigLogConfig {
     let driver = non_empty(&options.log_driver).unwrap_or_else(|| DEFAULT_LOG_DRIVER.into());
     let mut config = hash_map(&options.log_options);
     if driver == DEFAULT_LOG_DRIVER {

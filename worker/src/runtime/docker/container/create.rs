@@ -6,7 +6,7 @@ use bollard::query_parameters as query;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
-use super::{agent_mounts, followers, inspect, permit, ports, resume, seeds, subpaths, volume_owners};
+use super::{agent_mounts, followers, inspect, log_server, permit, ports, resume, seeds, subpaths, volume_owners};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -38,6 +38,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         }
         if created.is_ok() {
             resume::check_paths(runtime, request).await?;
+            log_server::check(runtime, request).await?;
         }
         let error = match created {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
