@@ -322,7 +322,10 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         let last_use = if is_chosen { task.fencing_token } else { Version(0) };
         // A task that reads the copy of any node has no say in which one is the volume.
         let is_reader = is_untied && !writes(state, task, &name);
+        // The end of a restore switches to the copy of a task that was found running, and sets the one of the snapshot aside.
+        let is_found = !is_new && !is_untied && state.format() >= LIVES_FORMAT && state.pending_restore().is_some();
         let row = match state.volumes.get(&name, node.id) {
+            Some(row) if is_found && row.is_spare => continue,
             Some(row) if is_reader && row.claimed_by.is_none() && !row.has_unknown_user => continue,
             Some(row) if is_reader => Volume { claimed_by: None, has_unknown_user: false, ..row.clone() },
             Some(row) => {

@@ -69,6 +69,18 @@ def test_recovered_managers_find_a_move_of_a_service_that_they_do_not_know(clust
     assert rows(cluster) == "new"
 
 
+def test_recovered_managers_find_a_move_back_to_an_earlier_copy(cluster: Cluster, directory: Path) -> None:
+    first = cluster.node_of("data")
+    move_and_write(cluster)
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.goatctl("volume", "move", "data", "--to", first, "--force", "--monitor", "0")
+    (cluster.files("data") / "db").write_text("newest")
+    recover(cluster, directory / "snapshot")
+    assert [row["node"] for row in cluster.read("volume", "ls") if not row["spare"]] == [first]
+    cluster.goatctl("service", "scale", "db", 0)
+    assert rows(cluster) == "newest"
+
+
 def test_a_volume_from_after_the_snapshot_is_named_and_not_pruned(cluster: Cluster, directory: Path) -> None:
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
     cluster.remove_services()
