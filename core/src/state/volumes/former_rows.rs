@@ -30,7 +30,11 @@ pub(super) fn find<'a>(state: &'a State, node: &Node, found: &FoundVolume) -> Op
         .max_by_key(|row| (!row.is_untied, is_of_creator(row), has_life(row), has_name(row)));
     let is_unused = found.last_use.0 == 0 && found.life.is_some();
     let of_reader = others().find(|row| is_unused && row.is_untied && row.last_use.0 == 0 && has_life(row));
-    if let Some(row) = of_last_task.or_else(|| others().find(is_of_creator)).or(of_reader) {
+    // The clone of a machine has the labels of the original, and none of its later tasks.
+    let is_cloned =
+        |row: &&Volume| !has_name(row) && found.last_use < row.last_use && lacks_started_task(state, row, found);
+    let of_creator = || others().find(|row| is_of_creator(row) && !is_cloned(row));
+    if let Some(row) = of_last_task.or_else(of_creator).or(of_reader) {
         // The node keeps a row that was chosen after that one.
         return own_tied.is_none_or(|own| row.last_use >= own.last_use).then_some(row);
     }

@@ -69,6 +69,21 @@ fn a_worker_does_not_take_over_the_row_of_a_lost_disk_with_its_name() {
 }
 
 #[test]
+fn an_old_clone_of_a_lost_machine_gets_no_task() {
+    let mut leader = running(mounting("data", 1));
+    let clone = disk_of(&leader, SOURCE);
+    leader.fail(leader.newest(DB, 1).id, "exit");
+    leader.run_workers_for(2_000, 500);
+    assert!(disk_of(&leader, SOURCE).last_use > clone.last_use);
+    lose(&mut leader, SOURCE);
+    // The original has lost its name, as it does with its removal.
+    join(&mut leader, 11, "w1");
+    report(&mut leader, TARGET, &clone);
+    assert_eq!(leader.nodes_of(DB), [].into());
+    assert!(leader.state.volumes().get("data", TARGET).is_some_and(|row| row.is_spare));
+}
+
+#[test]
 fn machines_that_exchange_their_names_keep_their_copies() {
     let mut leader = moved();
     let [old, new] = [SOURCE, TARGET].map(|node| disk_of(&leader, node));
