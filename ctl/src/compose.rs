@@ -77,6 +77,10 @@ pub struct Target {
     pub current: Vec<ServiceSpec>,
     /// The volumes and paths that the cluster has recorded, and those that the stack mounts.
     pub data: BTreeSet<String>,
+    /// The sources that the stack mounts, and that no node is known to have created.
+    pub uncreated: BTreeSet<String>,
+    /// The volumes of the stack's directories that no service mounts, and that have no data.
+    pub empty: BTreeSet<String>,
     /// Whether the cluster accepts mounts with a subpath from this client.
     pub has_subpaths: bool,
 }

@@ -135,6 +135,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         life: row.life().to_string(),
         is_spare: row.is_spare && has_copy_in_use,
         is_marked: row.is_marked,
+        is_unconfirmed: row.is_unconfirmed,
         has_unknown_user: row.has_unknown_user,
         is_diverged: row.is_diverged,
         is_left_over: row.is_spare && !has_copy_in_use,

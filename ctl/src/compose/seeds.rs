@@ -91,6 +91,15 @@ impl<'a> Seeds<'a> {
         seeds
     }
 
+    /// Whether a directory's files are sent. Those of one that git ignores are sent until a node has created its volume.
+    fn takes_files(&self, path: &Path, to: &Destination<'_>) -> bool {
+        let awaits_first_fill = || {
+            self.target.uncreated.contains(to.volume) && !self.current(to).is_empty() && archive::has_files(path, None)
+        };
+        to.takes_files
+            && (!self.target.data.contains(to.volume) || !self.ignored.has_directory(path) || awaits_first_fill())
+    }
+
     /// Returns the seed for a writable mount of a service, if it needs one.
     pub fn of(
         &self,
@@ -111,7 +120,7 @@ impl<'a> Seeds<'a> {
         }
 
         // Decide whether the user has corrected the directory's owner or mode.
-        let takes_files = to.takes_files && !(exists && self.ignored.has_directory(path));
+        let takes_files = self.takes_files(path, to);
         let local = Access::of(&path.metadata()?, true);
         let present =
             own.or(seeds.first().map(|(_, file)| *file)).map(|file| Access(file.user_id, file.group_id, file.mode));
@@ -185,8 +194,9 @@ impl<'a> Seeds<'a> {
         // An interrupted first `apply` looks like the removal of a writer, whose data must not get local files.
         let mounts = || self.target.current.iter().flat_map(|spec| &spec.mounts).filter(|it| it.source == volume);
         let has_writer = mounts().any(|it| it.subpath.is_empty() && !it.read_only);
-        // A volume that no service mounts has the data of a removed stack, or of a restore.
-        if mounts().next().is_some() && !has_writer && archive::has_files(path, None) {
+        // A volume that no service mounts has the data of a removed stack or of a restore, unless it is empty.
+        let may_be_unfilled = self.target.empty.contains(volume) || (mounts().next().is_some() && !has_writer);
+        if may_be_unfilled && archive::has_files(path, None) {
             field.warn(format!(
                 "the volume {volume} exists, so it gets none of the files in {relative}; if `goatctl volume ls` shows it \
                  empty, as after a first `apply` that failed, use {}",

@@ -12,6 +12,7 @@ use goat_core::service_restore::CurrentService;
 use super::default_network;
 use crate::cli::ApplyArgs;
 use crate::cmd::restore::current_services;
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::compose::{
     self, Finding, ImplicitNetwork, RULES_ANNOTATION, Rules, STACK_LABEL, Stack, Target, dns_label, other_volume_name,
@@ -51,7 +52,7 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
         warn_about_first_rules((first, &target.stack), (composed, &own_name));
     }
     target.current = specs_of(&services, &target.stack).cloned().collect();
-    target.data = known_data(context, &target.current).await?;
+    find_data(context, &mut target).await?;
     target.has_subpaths = super::data::has_subpaths(&context.client).await?;
     let project = if is_first { &first } else { &composed };
     let (mut stack, mut warnings) =
@@ -165,7 +166,18 @@ fn warn_about_first_rules((first, name): (&Project, &str), (composed, own_name):
     }
 }
 
-async fn known_data(context: &CommandContext, current: &[ServiceSpec]) -> Result<BTreeSet<String>, Failure> {
-    let mounted = current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone());
-    Ok(context.client.list_volumes_and_paths().await?.into_iter().map(|volume| volume.name).chain(mounted).collect())
+/// Tells the target which data the cluster has. Its present services must be known.
+async fn find_data(context: &CommandContext, target: &mut Target) -> Result<(), Failure> {
+    let recorded = context.client.list_volumes_and_paths().await?;
+    let mounted = || target.current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.clone());
+    let is_created = |name: &String| recorded.iter().any(|copy| copy.name == *name && !copy.is_unconfirmed);
+    target.uncreated = mounted().filter(|name| !is_created(name)).collect();
+    target.data = recorded.iter().map(|copy| copy.name.clone()).chain(mounted()).collect();
+
+    let prefix = format!("{}__", target.stack);
+    let mut unused = recorded;
+    unused.retain(|copy| copy.name.starts_with(&prefix) && copy.services.is_empty() && !copy.is_spare);
+    let sizes = volume_sizes::measure(&context.client, &unused).await;
+    target.empty = unused.iter().filter(|copy| sizes.bytes_of(copy) == Some(0)).map(|copy| copy.name.clone()).collect();
+    Ok(())
 }

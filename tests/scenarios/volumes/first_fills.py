@@ -1,0 +1,50 @@
+"""A directory that git ignores fills its volume, also if the first `apply` has failed."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import Cluster
+from support.programs import expect, run
+from support.projects import Project, project_cluster, service
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.docker, pytest.mark.requires("git")]
+
+BROKEN = {"image": "shell:typo", "pull_policy": "never"}
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(shared_cluster: Cluster, directory: Path) -> Project:
+    project = Project(shared_cluster.reset(), directory, "shop")
+    run("git", "init", "-q", directory)
+    project.put(".gitignore", "data")
+    project.put("data/rows", "precious")
+    return project
+
+
+@pytest.mark.parametrize(("target", "owner"), [("/data", "472"), ("/dta", "0")], ids=["owner", "target"])
+def test_a_correction_keeps_the_first_fill(project: Project, target: str, owner: str) -> None:
+    project.write({"db": service(f"./data:{target}", **BROKEN)})
+    project.refusal("--wait-timeout", "3s")
+    run("chown", "-R", owner, project.directory / "data")
+    project.write({"db": service("./data:/data")})
+    # The volume has a record during each attempt of the broken task, so another target may need consent.
+    project.apply(*([] if target == "/data" else ["--force"]))
+    assert project.inside("db", "stat -c %u /data/rows; cat /data/rows").split() == [owner, "precious"]
+
+
+def test_a_volume_that_only_a_reader_has_had_is_named(project: Project) -> None:
+    reader = service("./data:/data:ro")
+    project.write({"db": service("./data:/data", **BROKEN), "reader": reader})
+    project.refusal("--wait-timeout", "3s")
+    wait_until("the reader runs", lambda: project.cluster.running("shop-reader"))
+    project.cluster.remove_services()
+    project.write({"db": service("./data:/data"), "reader": reader})
+    expect(project.apply(), "gets none of the files in data", "volume import")
