@@ -1,12 +1,14 @@
 """A command reports the result that its user wants, and not only its own step."""
 
 import json
+import subprocess
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, Cluster, docker_cluster
-from support.programs import expect
+from support.programs import environment_with, expect
 from support.projects import Project, service
 from support.waiting import wait_until
 
@@ -70,3 +72,18 @@ def test_another_directory_for_postgresql_needs_force(cluster: Cluster, director
     cluster.goatctl(*changed, "--force")
     wait_until("the update has completed", lambda: cluster.goatctl("service", "history", "shop-app").count("completed") == 2)
     expect(cluster.refusal("service", "rollback", "shop-app"), "another PGDATA")
+
+
+def test_a_slow_reader_gets_all_output_of_a_command(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":")
+    size = 12_000_000
+    command = cluster.command("exec", "db.1", "--", "sh", "-c", f"head -c {size} /dev/zero && touch /ended")
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment_with(cluster.environment)) as reader:
+        assert reader.stdout
+        received = 0
+        while cluster.attempt("exec", "db.1", "--", "sh", "-c", "[ -e /ended ]").returncode != 0:
+            received += len(reader.stdout.read(256 << 10))
+        # Docker waits two seconds for a reader.
+        time.sleep(4)
+        received += len(reader.stdout.read())
+    assert (reader.returncode, received) == (0, size)

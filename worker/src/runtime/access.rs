@@ -59,6 +59,11 @@ impl fmt::Debug for AttachedCommand {
 pub trait CommandControl: Send + Sync {
     async fn resize(&self, size: TerminalSize);
 
+    /// Whether the command is known to run. Only a runtime that drops unread output after the end has to ask.
+    async fn is_running(&self) -> bool {
+        true
+    }
+
     /// Waits for the command's end, after its output has ended.
     async fn exit_code(&mut self) -> Result<i32, Error>;
 

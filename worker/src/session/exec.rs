@@ -3,11 +3,11 @@
 //! The command is killed if the connection or the user's client ends before it.
 
 mod operations;
+mod output;
 
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures::StreamExt;
 use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_client::ExecClient;
 use goat_proto::v1::exec_input::Input;
@@ -20,8 +20,7 @@ use tonic::Streaming;
 use tracing::{debug, info};
 
 use super::SessionDeps;
-use super::logs::chunks;
-use crate::runtime::{AttachedCommand, CommandControl, LogStream, TerminalSize};
+use crate::runtime::{AttachedCommand, CommandControl, TerminalSize};
 
 /// Time limit for starting the command; it may run without a limit.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +72,7 @@ async fn run_command(
     let (to_command, received) = mpsc::channel(EXEC_INPUT_WINDOW + 1);
     // All at the same time: a command that waits for a reader of its output may not read its input.
     let sent = tokio::select! {
-        sent = send_output(output, outputs) => sent,
+        sent = output::send(output, outputs, control.as_ref()) => sent,
         problem = receive_input(inputs, &to_command, (control.as_ref(), terminal)) => Err(problem),
         () = write_input(received, input, outputs) => Err(DISCONNECTED.into()),
     };
@@ -82,16 +81,6 @@ async fn run_command(
         return Err(problem);
     }
     control.exit_code().await.map_err(|error| error.to_string())
-}
-
-/// Sends the output until its end.
-async fn send_output(output: LogStream, outputs: &Outputs) -> Result<(), String> {
-    let mut chunks = chunks(output);
-    while let Some(chunk) = chunks.next().await {
-        let message = ExecOutput { output: Some(Output::Chunk(chunk?)) };
-        outputs.send(message).await.map_err(|_| DISCONNECTED.to_owned())?;
-    }
-    Ok(())
 }
 
 /// Receives the user's input until the client disconnects. Never waits for the command, so that it notices the disconnect.

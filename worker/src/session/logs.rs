@@ -31,7 +31,7 @@ const MAX_MERGED: usize = 256;
 /// Messages that may wait to be sent.
 const QUEUE_LEN: usize = 4;
 
-type Chunks = BoxStream<'static, Result<v1::LogChunk, String>>;
+pub(super) type Chunks = BoxStream<'static, Result<v1::LogChunk, String>>;
 
 /// Streams the requested output until it ends or the leader cancels the request.
 pub(super) async fn push(wanted: LogsWanted, manager: String, deps: SessionDeps) {

@@ -11,7 +11,9 @@ use goat_core::model::TaskId;
 use parking_lot::Mutex;
 use tracing::debug;
 
-use super::{END_POLL, END_TIMEOUT, create_command, kill_command, wait_for_exit_code, wait_while_paused};
+use super::{
+    END_POLL, END_TIMEOUT, create_command, exit_code_of, inspect, kill_command, wait_for_exit_code, wait_while_paused,
+};
 use crate::runtime::docker::daemon::error::{DockerError, into_exec_error};
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
 use crate::runtime::docker::options::non_empty;
@@ -83,6 +85,10 @@ impl CommandControl for Command {
         };
         // The daemon refuses this until the command has started.
         repeated("resize", resize).await;
+    }
+
+    async fn is_running(&self) -> bool {
+        inspect(&self.client, &self.id).await.is_ok_and(|found| exit_code_of(&found).is_none())
     }
 
     async fn exit_code(&mut self) -> Result<i32, Error> {
