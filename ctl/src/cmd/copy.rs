@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::stream;
+use goat_core::model::Driver;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
 use rustix::io::Errno;
 
@@ -13,10 +14,13 @@ use super::exec::find_task;
 use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
 use crate::command_context::CommandContext;
 use crate::exit::Exit;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
+use crate::rows::spec_of;
 
 /// The length of the zeros that end a tar archive.
 const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
+/// The tmpfs that each container has.
+const SHARED_MEMORY: &str = "/dev/shm";
 
 pub(super) const SAME_NAME: &str = "this file system takes it for another name, which may differ only in case";
 
@@ -38,8 +42,30 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("{}: {error}", path.display()))
 }
 
+/// Refuses a path in the memory of a container. Docker would copy the directory that this mount hides, without an error.
+async fn check_is_reachable(client: &Client, task: &str, path: &str) -> Result<(), Failure> {
+    let spec = find_task(client, task).await?.spec.and_then(|spec| spec_of(Some(&spec)).ok());
+    let Some(spec) = spec.filter(|spec| spec.driver == Driver::Docker) else { return Ok(()) };
+    let path = Path::new("/").join(path);
+    // Each mount with whether it is a tmpfs. Of two at one target, the later one counts.
+    let mut mounts = vec![(SHARED_MEMORY, true)];
+    mounts.extend(spec.mounts.iter().map(|mount| (mount.target.as_str(), mount.tmpfs.is_some())));
+    mounts.extend(spec.files.iter().map(|file| (file.target.as_str(), false)));
+    let nearest = mounts.iter().filter(|(target, _)| path.starts_with(target)).max_by_key(|(target, _)| target.len());
+    if let Some((target, true)) = nearest {
+        return Err(Failure::failed(format!(
+            "{path:?} is in the tmpfs at {target:?}, which Docker cannot copy from or into"
+        ))
+        .with_hint(format!("pipe the files through `goatctl exec -i {task} tar ...`, or use another directory")));
+    }
+    for (target, _) in mounts.iter().filter(|(target, is_tmpfs)| *is_tmpfs && Path::new(target).starts_with(&path)) {
+        print_stderr(&format!("note: no files are copied from or into the tmpfs at {target:?}"));
+    }
+    Ok(())
+}
+
 async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<(), Failure> {
-    find_task(client, task).await?;
+    check_is_reachable(client, task, path).await?;
     let name =
         Path::new(path).file_name().ok_or_else(|| Failure::usage(format!("{path:?} does not end with a name")))?;
     let to = &std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() }).map_err(failed(to))?;
@@ -115,7 +141,7 @@ fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<(), Failure> {
-    find_task(client, task).await?;
+    check_is_reachable(client, task, path).await?;
     // Extracting nothing shows whether the path is a directory.
     let probe = extract(client, task, path, io::repeat(0).take(EMPTY_ARCHIVE_BYTES)).await;
     let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Read, stdin};
 use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
-use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TerminalSize};
+use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TaskDetail, TerminalSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -58,9 +58,9 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
 }
 
 /// Checks the reference of a task. This also finds a manager that answers, as [`Client::exec`] needs it.
-pub(super) async fn find_task(client: &Client, reference: &str) -> Result<(), Failure> {
+pub(super) async fn find_task(client: &Client, reference: &str) -> Result<TaskDetail, Failure> {
     let request = GetTaskRequest { reference: reference.to_owned(), ..GetTaskRequest::default() };
-    client.unary(request, Control::get_task).await.map(drop)
+    client.unary(request, Control::get_task).await
 }
 
 fn message(input: Input) -> ExecInput {

@@ -87,3 +87,12 @@ def test_a_slow_reader_gets_all_output_of_a_command(cluster: Cluster) -> None:
         time.sleep(4)
         received += len(reader.stdout.read())
     assert (reader.returncode, received) == (0, size)
+
+
+def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "type=tmpfs,target=/scratch", "--mount", "data:/scratch/kept")
+    (directory / "dump").write_text("rows")
+    expect(cluster.refusal("cp", "db.1:/scratch", directory / "out"), 'in the tmpfs at "/scratch"')
+    expect(cluster.refusal("cp", directory / "dump", "db.1:/dev/shm/dump"), 'in the tmpfs at "/dev/shm"')
+    cluster.goatctl("cp", directory / "dump", "db.1:/scratch/kept/dump")
+    assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"
