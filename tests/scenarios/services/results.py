@@ -76,17 +76,17 @@ def test_another_directory_for_postgresql_needs_force(cluster: Cluster, director
 
 def test_a_slow_reader_gets_all_output_of_a_command(cluster: Cluster) -> None:
     cluster.create_container_service("db", ":")
-    size = 12_000_000
-    command = cluster.command("exec", "db.1", "--", "sh", "-c", f"head -c {size} /dev/zero && touch /ended")
+    # The command fills all buffers, counts its lines, and ends.
+    writer = "line=$(printf %4000s); n=0; while echo \"$line\"; do n=$((n + 1)); echo $n >>/counts; done"
+    command = cluster.command("exec", "db.1", "--", "sh", "-c", f"({writer}) & sleep 3; kill -9 $!; tail -n 1 /counts >/written")
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment_with(cluster.environment)) as reader:
-        assert reader.stdout
-        received = 0
-        while cluster.attempt("exec", "db.1", "--", "sh", "-c", "[ -e /ended ]").returncode != 0:
-            received += len(reader.stdout.read(256 << 10))
+        written = wait_until("the command has ended", lambda: cluster.goatctl("exec", "db.1", "cat", "/written"))
         # Docker waits two seconds for a reader.
         time.sleep(4)
-        received += len(reader.stdout.read())
-    assert (reader.returncode, received) == (0, size)
+        output, _ = reader.communicate()
+    assert reader.returncode == 0
+    # The writer may have been killed before it has counted its last line.
+    assert output.count(b"\n") - int(written) in (0, 1)
 
 
 def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Path) -> None:
