@@ -11,6 +11,7 @@ mod check;
 pub(super) mod data;
 mod default_network;
 mod dropped_files;
+mod fill_order;
 mod findings;
 mod image_volumes;
 mod mounts;
@@ -198,6 +199,7 @@ async fn make_plan(
     if !args.wait.wait.detach {
         let steps = renames::put_steps_first(&mut planned, current);
         writers::follow_earlier_writers(&mut planned, current, &steps);
+        fill_order::follow_fillers(&mut planned, current);
         renames::delay_removals(&mut planned, current);
         if !args.force {
             renames::follow_present_heirs(&mut planned, current);

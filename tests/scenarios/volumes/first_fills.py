@@ -1,4 +1,4 @@
-"""A directory that git ignores fills its volume, also if the first `apply` has failed."""
+"""A new volume gets its first files from the right place: a directory that git ignores, or an image."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,3 +48,14 @@ def test_a_volume_that_only_a_reader_has_had_is_named(project: Project) -> None:
     project.cluster.remove_services()
     project.write({"db": service("./data:/data"), "reader": reader})
     expect(project.apply(), "gets none of the files in data", "volume import")
+
+
+def test_a_new_volume_gets_the_files_of_the_dependency(project: Project) -> None:
+    page = project.directory / "www/index"
+    for name in ("php", "nginx"):
+        project.put("www/index", name)
+        project.cluster.add_image(f"{name}:1", [page.parent])
+    nginx = service(f"www:{page.parent}:ro", image="nginx:1", depends_on=["php"])
+    project.write({"php": service(f"www:{page.parent}", image="php:1"), "nginx": nginx}, volumes={"www": {}})
+    project.apply()
+    assert project.inside("nginx", f"cat {page}") == "php"

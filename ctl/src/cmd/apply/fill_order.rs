@@ -1,0 +1,43 @@
+//! Lets a new volume get the files of the right image. Docker fills it from the first container that mounts it.
+
+use goat_core::model::ServiceSpec;
+use goat_core::model::volume::local_mounts;
+use goat_core::service_restore::CurrentService;
+
+use crate::compose::plan::{Effect, PlannedService};
+
+/// Lets a new service wait for the new ones in its `depends_on` whose volume it reads, as a web server reads the files of its application.
+pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService]) {
+    let is_new = |service: &PlannedService| service.effect == Effect::Created;
+    let created: Vec<ServiceSpec> =
+        planned.iter().filter(|it| is_new(it)).filter_map(|it| it.new_spec().cloned()).collect();
+    for service in planned.iter_mut().filter(|it| is_new(it)) {
+        let Some(reader) = service.new_spec() else { continue };
+        let is_unawaited = |name: &String| {
+            service.dependencies().any(|own| own == name) && service.conditions().all(|(own, _)| own != name)
+        };
+        let fillers: Vec<&ServiceSpec> =
+            created.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current)).collect();
+        for filler in fillers {
+            service.follow(&filler.name);
+        }
+    }
+}
+
+fn fills_for(writer: &ServiceSpec, reader: &ServiceSpec, current: &[CurrentService]) -> bool {
+    // A writer that starts alone chooses the node, and the reader must be able to follow it there.
+    let is_in_use = |name: &str| current.iter().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);
+    if reader.placement.constraints != writer.placement.constraints
+        || local_mounts(reader).any(|it| is_in_use(&it.source))
+    {
+        return false;
+    }
+    // The volumes of the project's directories get their files from `apply`.
+    let gets_image_files = |spec: &ServiceSpec, name: &str, read_only: bool| {
+        local_mounts(spec).any(|mount| {
+            mount.source == name && mount.read_only == read_only && mount.volume.as_ref().is_none_or(|it| !it.no_copy)
+        })
+    };
+    local_mounts(reader)
+        .any(|it| gets_image_files(reader, &it.source, true) && gets_image_files(writer, &it.source, false))
+}
