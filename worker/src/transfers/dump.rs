@@ -31,6 +31,8 @@ const FIRST_BYTES: usize = 8 << 10;
 const POSTGRES_MAGIC: &str = "PGDMP\x01";
 const TEXT_BEFORE_ARCHIVE: &str =
     "the dump has text before its archive, which pg_restore cannot read; print messages with `>&2`";
+const REDIS_MAGIC: &str = "REDIS00";
+const TEXT_BEFORE_RDB: &str = "the dump has text before the file of Redis, which Redis cannot load; add `>&2` to the other commands, such as `redis-cli save`";
 const MONGO_MAGIC: &[u8] = &[0x6d, 0xe2, 0x99, 0x81];
 
 /// The part of a dump that has arrived.
@@ -100,9 +102,8 @@ pub(super) async fn run(
     let judge = async {
         let of_tables = tables.judge(job, &output).await?;
         let first = output.beginning().await;
-        let has_text = text_before_archive(&String::from_utf8_lossy(&first)).is_some();
         // The receiver is gone only after the backup has failed.
-        let _ = doubt.send(of_tables.or(has_text.then(|| TEXT_BEFORE_ARCHIVE.into())));
+        let _ = doubt.send(of_tables.or(doubt_about_beginning(&first).map(String::from)));
         Ok(())
     };
     let (dump_bytes, ()) = try_join(read(job, order, command, has_mark, spool, &output), judge).await?;
@@ -184,7 +185,9 @@ fn check_beginning(first: &[u8]) -> Result<(), Error> {
         return Err(Error::permanent(format!("the dump begins with a rejection by its server: {line:.200}")));
     }
     // Other text may be a header that the load command reads.
-    match text_before_archive(&text).filter(|before| before.contains("pg_dump: ") || before.contains("WARNING: ")) {
+    match text_before(&text, POSTGRES_MAGIC)
+        .filter(|before| before.contains("pg_dump: ") || before.contains("WARNING: "))
+    {
         Some(before) => Err(Error::permanent(format!(
             "the dump has text before the archive of pg_dump, so pg_restore could not read it; remove `2>&1`, and print messages \
              with `>&2`: {:.200}",
@@ -194,9 +197,16 @@ fn check_beginning(first: &[u8]) -> Result<(), Error> {
     }
 }
 
-/// Returns the lines before an archive of `pg_dump -Fc`. The header of another archive around it has zeros.
-fn text_before_archive(first: &str) -> Option<&str> {
-    let (before, _) = first.split_once(POSTGRES_MAGIC)?;
+/// Returns why a server may not read a dump with this beginning.
+fn doubt_about_beginning(first: &[u8]) -> Option<&'static str> {
+    let text = String::from_utf8_lossy(first);
+    let doubts = [(POSTGRES_MAGIC, TEXT_BEFORE_ARCHIVE), (REDIS_MAGIC, TEXT_BEFORE_RDB)];
+    doubts.into_iter().find(|(magic, _)| text_before(&text, magic).is_some()).map(|(_, doubt)| doubt)
+}
+
+/// Returns the lines before the magic number of a binary format. The header of another archive around it has zeros.
+fn text_before<'a>(first: &'a str, magic: &str) -> Option<&'a str> {
+    let (before, _) = first.split_once(magic)?;
     (before.ends_with('\n') && !before.contains('\0')).then_some(before)
 }
 
@@ -275,7 +285,14 @@ mod tests {
     fn a_message_spoils_an_archive_of_pg_dump() {
         let is_sound = |before: &str| check_beginning(format!("{before}{POSTGRES_MAGIC}").as_bytes()).is_ok();
         assert_eq!(["", "app.dump\0\0", "WARNING: collation version mismatch\n"].map(is_sound), [true, true, false]);
-        assert!(is_sound("v1\n") && text_before_archive("v1\nPGDMP\x01") == Some("v1\n"));
+        assert!(is_sound("v1\n") && text_before("v1\nPGDMP\x01", POSTGRES_MAGIC) == Some("v1\n"));
+    }
+
+    #[test]
+    fn a_reply_before_the_file_of_redis_is_doubtful() {
+        assert_eq!(doubt_about_beginning(b"OK\nREDIS0010\xfa"), Some(TEXT_BEFORE_RDB));
+        assert_eq!(doubt_about_beginning(b"REDIS0010\xfaOK\nREDIS0010"), None);
+        assert_eq!(doubt_about_beginning(b"dump.rdb\0\0\nREDIS0010"), None);
     }
 
     #[test]
