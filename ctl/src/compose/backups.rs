@@ -90,6 +90,9 @@ fn command(field: &Field<'_>) -> Vec<String> {
 /// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.
 pub fn warn_about_unread(root: &Field<'_>, read: &BTreeMap<String, DeclaredBackup>) {
     for (key, volume) in root.get("volumes").iter().flat_map(Field::entries) {
+        if key == "x-goat" {
+            volume.warn("has no effect here; indent it below the name of a volume");
+        }
         let Some(backup) = volume.get("x-goat").and_then(|extension| extension.get("backup")) else { continue };
         let given = volume.get("name").or_else(|| volume.get("external")?.get("name")).and_then(|name| name.text());
         let is_its_name = |name: &String| match &given {

@@ -204,6 +204,11 @@ impl<'a> Field<'a> {
     /// Returns the entries of a mapping with fixed keys, except empty ones and the extensions of other tools.
     pub fn options(&self) -> Vec<(&'a str, Self)> {
         let mut entries = self.entries();
+        for (key, value) in &entries {
+            if let Some(inner) = key.strip_prefix("x-goat.") {
+                value.warn(format!("has no effect; write `x-goat: {{{inner}: ...}}`"));
+            }
+        }
         entries.retain(|(key, value)| !value.is_null() && (!key.starts_with("x-") || OWN_EXTENSIONS.contains(key)));
         entries
     }

@@ -150,6 +150,18 @@ fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
 }
 
 #[test]
+fn misplaced_settings_for_backups_get_a_warning() {
+    for (volumes, expected) in [
+        ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),
+        ("{data: {x-goat.backup: false}}", "volumes.data.x-goat.backup: has no effect; write `x-goat: {backup: ...}`"),
+    ] {
+        let (_, warnings) =
+            loaded(&format!("services: {{db: {{image: 'a:1', volumes: ['data:/d']}}}}\nvolumes: {volumes}\n"));
+        assert!(warnings.iter().any(|warning| warning.contains(expected)), "{expected}: {warnings:?}");
+    }
+}
+
+#[test]
 fn files_without_services_are_refused() {
     for (text, expected) in [
         ("", "empty"),
