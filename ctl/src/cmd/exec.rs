@@ -15,7 +15,7 @@ use tonic::{Status, Streaming};
 use crate::cli::ExecArgs;
 use crate::client::{Client, Control};
 use crate::command_context::CommandContext;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
 use crate::output::pipe::Pipe;
 
 /// Messages that may wait to be sent.
@@ -31,6 +31,9 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     }
     if args.tty && !std::io::stdin().is_terminal() {
         return Err(Failure::usage("the standard input is not a terminal").with_hint("omit --tty"));
+    }
+    if args.tty && !std::io::stdout().is_terminal() {
+        print_stderr("warning: --tty changes the line ends of the output, which spoils a dump; omit it");
     }
     let terminal = args.tty.then(size).transpose()?;
     let ExecArgs { reference: task, command, env, user, workdir, .. } = args;

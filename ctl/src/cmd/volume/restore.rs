@@ -25,6 +25,8 @@ use crate::wait::WaitOutcome;
 const NO_TASK: &str = "no running task mounts";
 /// A part of the error of a restore of files that finds a dump.
 const IS_DUMP: &str = " is a dump;";
+/// A part of the error of a restore from a store that lacks the volume.
+const NO_BACKUP: &str = "the store has no backup of";
 const OPEN_CONNECTIONS_NOTE: &str = "afterwards run `goatctl service restart NAME` for each service that keeps connections to the database, since their prepared statements can fail";
 const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay, except partitions, and their foreign keys make the load fail; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
 
@@ -45,6 +47,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         }
     }
     let has_target = to.is_some();
+    let may_miss_store = !has_target && new_name.is_some() && store.repository.starts_with('/');
     let snapshot = backup.unwrap_or_default();
     let load_command = match load {
         Some(command) => command.0,
@@ -93,6 +96,9 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         true => failure.with_hint(ways_to_a_task),
         false if has_target && failure.message.contains(IS_DUMP) => {
             failure.with_hint("omit --to: a dump is loaded where its task runs")
+        }
+        false if may_miss_store && failure.message.contains(NO_BACKUP) => {
+            failure.with_hint("each node has its own directory; name the one with the backups with --to")
         }
         false => failure,
     })
