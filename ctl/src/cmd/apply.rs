@@ -38,8 +38,8 @@ use super::restore::current_services;
 use super::what_if::Preview;
 use crate::cli::{ApplyArgs, ResolveImages};
 use crate::command_context::CommandContext;
-use crate::compose::Stack;
 use crate::compose::plan::{Effect, PlannedService, plan};
+use crate::compose::{Stack, StackService, archive_at};
 use crate::exit::Failure;
 use builds::Builds;
 use findings::Findings;
@@ -209,8 +209,10 @@ async fn make_plan(
 }
 
 fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, unbuilt: &[&String]) -> Vec<String> {
-    let is_in_volume = |path: &String| {
-        stack.sent_directories.iter().map(|it| &it.path).chain(stack.directories.values()).any(|other| other == path)
+    let is_in_volume = |name: &String| {
+        stack.services.iter().any(|StackService { spec, .. }| {
+            spec.mounts.iter().filter_map(|mount| archive_at(spec, &mount.target)).any(|seed| seed.name == *name)
+        })
     };
     let mut lines = vec![format!("stack {}", stack.name)];
     lines.extend(planned.iter().map(|service| format!("  {service}")));
@@ -219,7 +221,7 @@ fn describe(stack: &Stack, planned: &[PlannedService], additions: &Additions, un
     );
     lines.extend(additions.networks.iter().map(|network| format!("  + network {}", network.name)));
     lines.extend(additions.files.iter().map(|versions::NewFile { file, .. }| match &file.path {
-        Some(path) if is_in_volume(path) => {
+        Some(path) if is_in_volume(&file.name) => {
             format!("  + files {path}: sent with the revision")
         }
         Some(path) => format!("  + files {path}: sent with the revision, and mounted read-only"),

@@ -107,7 +107,7 @@ impl<'a> Seeds<'a> {
         to: &Destination<'_>,
         spec: &v1::ServiceSpec,
     ) -> io::Result<Option<v1::ServiceFile>> {
-        let ProjectPath { field, path, relative, mount, .. } = one;
+        let ProjectPath { path, relative, mount, .. } = one;
         let exists = self.target.data.contains(to.volume);
         let seeds = self.current(to);
         let own = seeds
@@ -125,7 +125,11 @@ impl<'a> Seeds<'a> {
         let present =
             own.or(seeds.first().map(|(_, file)| *file)).map(|file| Access(file.user_id, file.group_id, file.mode));
         let present = present.or((exists && !takes_files).then_some(DOCKER_DEFAULT));
-        let access = present.map_or(local, |present| self.meant_access(one, local, present, spec));
+        let access = match present {
+            None => local,
+            Some(present) if takes_files => self.meant_access(one, local, present, spec),
+            Some(present) => safe_access(one, self.meant_access(one, local, present, spec), present, spec),
+        };
         let is_corrected = present.is_some_and(|present| present != access);
         let comment = if is_corrected {
             ARCHIVE_WITH_OWNERS
@@ -143,13 +147,7 @@ impl<'a> Seeds<'a> {
 
         // Data gets no files. The archive that gave it its owner stays, so that the service does not change.
         if !takes_files {
-            if to.takes_files {
-                self.warn_about_ignored_directory(one, to.volume);
-            } else if exists && archive::has_files(path, Some(self.ignored)) {
-                field.warn(format!(
-                    "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
-                ));
-            }
+            self.warn_about_unsent_files(one, to);
             return if exists && !is_corrected {
                 // A renamed service takes the archive of an ignored directory along.
                 let inherits = to.takes_files && self.target.current.iter().all(|now| now.name != spec.name);
@@ -186,6 +184,17 @@ impl<'a> Seeds<'a> {
                 .map(|failure| format!("{failure}; correct that, or {}", remedy(relative))),
         });
         Ok(Some(seed))
+    }
+
+    fn warn_about_unsent_files(&self, one: &ProjectPath<'_>, to: &Destination<'_>) {
+        let ProjectPath { field, path, relative, .. } = one;
+        if to.takes_files {
+            self.warn_about_ignored_directory(one, to.volume);
+        } else if self.target.data.contains(to.volume) && archive::has_files(path, Some(self.ignored)) {
+            field.warn(format!(
+                "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
+            ));
+        }
     }
 
     fn warn_about_ignored_directory(&self, one: &ProjectPath<'_>, volume: &str) {
@@ -238,6 +247,36 @@ impl<'a> Seeds<'a> {
         }
         Access(present_user, present_group, mode)
     }
+}
+
+/// Keeps the owner and the mode of live data if those of this checkout would lock its task out, as after a local run with rootless Docker.
+fn safe_access(one: &ProjectPath<'_>, meant: Access, present: Access, spec: &v1::ServiceSpec) -> Access {
+    if meant == present {
+        return meant;
+    }
+    let [from, to] = [present, meant].map(|Access(user, group, mode)| format!("{user}:{group} with mode {mode:o}"));
+    let relative = &one.relative;
+    match (can_write(spec, present), can_write(spec, meant)) {
+        (Some(true), Some(false)) => {
+            one.field.warn(format!(
+                "{relative} stays {from} in the cluster, since the task's user could not write it as {to}"
+            ));
+            return present;
+        }
+        (None, _) => one.field.warn(format!("{relative} changes from {from} to {to} in the cluster, as it is here")),
+        _ => {}
+    }
+    meant
+}
+
+/// Whether the user of a service's tasks can write a directory; `None` unless the service has that user's number.
+fn can_write(spec: &v1::ServiceSpec, Access(owner, group, mode): Access) -> Option<bool> {
+    let user = task_user(spec)?;
+    let container = spec.container.as_ref()?;
+    // Without a group in the file, the image may give the user any.
+    let is_member = container.user.split_once(':').map(|(_, own)| own.parse().is_ok_and(|own: u32| own == group));
+    let may_be_member = is_member.unwrap_or(true) || !container.groups.is_empty();
+    Some(user == 0 || user == owner || (may_be_member && mode & 0o020 != 0) || mode & 0o002 != 0)
 }
 
 /// Returns the user of a service's tasks, if it is given as a number.

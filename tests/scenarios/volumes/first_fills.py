@@ -50,6 +50,15 @@ def test_a_volume_that_only_a_reader_has_had_is_named(project: Project) -> None:
     expect(project.apply(), "gets none of the files in data", "volume import")
 
 
+def test_a_checkout_does_not_lock_the_task_out_of_its_data(project: Project) -> None:
+    run("chown", "-R", "472", project.directory / "data")
+    project.write({"db": service("./data:/data", user="472")})
+    project.apply()
+    run("chown", "-R", "100471", project.directory / "data")
+    expect(project.apply(), "data stays 472:0 with mode 755", "nothing to do")
+    project.inside("db", "touch /data/new")
+
+
 def test_a_new_volume_gets_the_files_of_the_dependency(project: Project) -> None:
     page = project.directory / "www/index"
     for name in ("php", "nginx"):

@@ -41,11 +41,8 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         Err(failure) => return Err(with_name_in_stack(context, &name, failure).await),
         Ok(store) => store,
     };
-    for (flag, value) in [("--backup", &backup), ("--to", &to)] {
-        if value.as_deref() == Some("") {
-            print_stderr(&format!("warning: {flag} is empty, so its default applies"));
-        }
-    }
+    warn_if_empty("--backup", backup.as_deref());
+    warn_if_empty("--to", to.as_deref());
     let has_target = to.is_some();
     let may_miss_store = !has_target && new_name.is_some() && store.repository.starts_with('/');
     let snapshot = backup.unwrap_or_default();
@@ -102,6 +99,12 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         }
         false => failure,
     })
+}
+
+fn warn_if_empty(flag: &str, value: Option<&str>) {
+    if value == Some("") {
+        print_stderr(&format!("warning: {flag} is empty, so its default applies"));
+    }
 }
 
 /// Returns the volume that gets the data.
