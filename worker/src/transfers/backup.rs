@@ -177,9 +177,9 @@ async fn open_store(
     let is_unknown = |it: &&Snapshot| backup.known_until_ms > 0 && it.at_ms() > backup.known_until_ms;
     if let Some(newer) = last.filter(is_unknown).filter(|it| !origin.is_confirmed && it.is_of_other_node(origin.node)) {
         return Err(Error::permanent(format!(
-            "the store has the backup {0:.8} of another node's copy, which the managers do not know, so {name} may be older; bring \
-             that data back with `goatctl volume restore {name} --force --backup {0:.8}`, or let it expire with `goatctl volume \
-             backup {name} --confirm`",
+            "the store has the backup {0:.8} of another node's copy, which the managers do not know, so {name} may be older; look \
+             at its data; if that is the latest, as after a restore of this backup, keep it with `goatctl volume backup {name} \
+             --confirm`; otherwise discard it with `goatctl volume restore {name} --force --backup {0:.8}`",
             newer.id
         )));
     }
