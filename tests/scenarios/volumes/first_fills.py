@@ -59,12 +59,16 @@ def test_a_checkout_does_not_lock_the_task_out_of_its_data(project: Project) -> 
     project.inside("db", "touch /data/new")
 
 
-def test_a_new_volume_gets_the_files_of_the_dependency(project: Project) -> None:
+@pytest.mark.parametrize("has_failed", [False, True])
+def test_a_new_volume_gets_the_files_of_the_dependency(project: Project, has_failed: bool) -> None:
     page = project.directory / "www/index"
     for name in ("php", "nginx"):
         project.put("www/index", name)
         project.cluster.add_image(f"{name}:1", [page.parent])
     nginx = service(f"www:{page.parent}:ro", image="nginx:1", depends_on=["php"])
+    if has_failed:
+        project.write({"php": service(f"www:{page.parent}", **BROKEN), "nginx": nginx}, volumes={"www": {}})
+        project.refusal("--wait-timeout", "3s")
     project.write({"php": service(f"www:{page.parent}", image="php:1"), "nginx": nginx}, volumes={"www": {}})
     project.apply()
     assert project.inside("nginx", f"cat {page}") == "php"

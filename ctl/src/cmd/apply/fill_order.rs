@@ -6,18 +6,17 @@ use goat_core::service_restore::CurrentService;
 
 use crate::compose::plan::{Effect, PlannedService};
 
-/// Lets a new service wait for the new ones in its `depends_on` whose volume it reads, as a web server reads the files of its application.
+/// Lets a new service wait for the changed ones in its `depends_on` whose volume it reads, as a web server reads the files of its application.
 pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService]) {
-    let is_new = |service: &PlannedService| service.effect == Effect::Created;
-    let created: Vec<ServiceSpec> =
-        planned.iter().filter(|it| is_new(it)).filter_map(|it| it.new_spec().cloned()).collect();
-    for service in planned.iter_mut().filter(|it| is_new(it)) {
+    // After a failed first `apply`, the writer exists, and has filled nothing yet.
+    let changed: Vec<ServiceSpec> = planned.iter().filter_map(|it| it.new_spec().cloned()).collect();
+    for service in planned.iter_mut().filter(|it| it.effect == Effect::Created) {
         let Some(reader) = service.new_spec() else { continue };
         let is_unawaited = |name: &String| {
             service.dependencies().any(|own| own == name) && service.conditions().all(|(own, _)| own != name)
         };
         let fillers: Vec<&ServiceSpec> =
-            created.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current)).collect();
+            changed.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current)).collect();
         for filler in fillers {
             service.follow(&filler.name);
         }
@@ -26,7 +25,8 @@ pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentS
 
 fn fills_for(writer: &ServiceSpec, reader: &ServiceSpec, current: &[CurrentService]) -> bool {
     // A writer that starts alone chooses the node, and the reader must be able to follow it there.
-    let is_in_use = |name: &str| current.iter().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);
+    let others = || current.iter().filter(|now| now.spec.name != writer.name);
+    let is_in_use = |name: &str| others().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);
     if reader.placement.constraints != writer.placement.constraints
         || local_mounts(reader).any(|it| is_in_use(&it.source))
     {
