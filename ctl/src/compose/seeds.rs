@@ -263,8 +263,9 @@ fn safe_access(one: &ProjectPath<'_>, meant: Access, present: Access, spec: &v1:
             ));
             return present;
         }
-        (None, _) => one.field.warn(format!("{relative} changes from {from} to {to} in the cluster, as it is here")),
-        _ => {}
+        (_, Some(true)) if task_user(spec) != Some(0) => {}
+        // A task of root may change its user, or share the directory with another one.
+        _ => one.field.warn(format!("{relative} becomes {to} in the cluster, as it is here")),
     }
     meant
 }
@@ -273,10 +274,14 @@ fn safe_access(one: &ProjectPath<'_>, meant: Access, present: Access, spec: &v1:
 fn can_write(spec: &v1::ServiceSpec, Access(owner, group, mode): Access) -> Option<bool> {
     let user = task_user(spec)?;
     let container = spec.container.as_ref()?;
-    // Without a group in the file, the image may give the user any.
-    let is_member = container.user.split_once(':').map(|(_, own)| own.parse().is_ok_and(|own: u32| own == group));
-    let may_be_member = is_member.unwrap_or(true) || !container.groups.is_empty();
-    Some(user == 0 || user == owner || (may_be_member && mode & 0o020 != 0) || mode & 0o002 != 0)
+    let is_group = |own: &str| own.parse() == Ok(group);
+    let is_first_group = match container.user.split_once(':') {
+        Some((_, own)) => is_group(own),
+        // A user has the group 0, or mostly that of its own number if the image knows it.
+        None => group == 0 || group == user,
+    };
+    let is_member = is_first_group || container.groups.iter().any(|own| is_group(own));
+    Some(user == 0 || user == owner || (is_member && mode & 0o020 != 0) || mode & 0o002 != 0)
 }
 
 /// Returns the user of a service's tasks, if it is given as a number.

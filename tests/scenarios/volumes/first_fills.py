@@ -54,7 +54,8 @@ def test_a_checkout_does_not_lock_the_task_out_of_its_data(project: Project) -> 
     run("chown", "-R", "472", project.directory / "data")
     project.write({"db": service("./data:/data", user="472")})
     project.apply()
-    run("chown", "-R", "100471", project.directory / "data")
+    run("chown", "-R", "100471:100471", project.directory / "data")
+    (project.directory / "data").chmod(0o775)
     expect(project.apply(), "data stays 472:0 with mode 755", "nothing to do")
     project.inside("db", "touch /data/new")
 
