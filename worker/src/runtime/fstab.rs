@@ -39,6 +39,10 @@ impl Fstab {
 
     fn find_missing(&self, path: &Path, is_mounted: &dyn Fn(&Path) -> bool, depth: usize) -> Option<PathBuf> {
         let entry = self.0.iter().filter(|entry| path.starts_with(&entry.point)).max_by_key(|entry| &entry.point)?;
+        // The path is on a file system that was mounted without an entry.
+        if path.ancestors().take_while(|dir| *dir != entry.point).any(is_mounted) {
+            return None;
+        }
         if !is_mounted(&entry.point) {
             return Some(entry.point.clone());
         }
@@ -90,12 +94,17 @@ nas:/backups /mnt/my\\040nas nfs nofail
             ("/pool/media", "/mnt/b", true),
             ("/srv/db/base", "/mnt/b", false),
             ("/mnt/ab", "/mnt/a", false),
+            ("/mnt/a/by-hand/db", "/mnt/a", false),
             ("/mnt/old/store", "/mnt/old", false),
             ("/var/store", "/", false),
             ("/loop/store", "/mnt/a", false),
         ] {
-            let is_mounted = |point: &Path| point != Path::new(unmounted);
-            let found = Fstab::parse(TEXT).find_missing(Path::new(path), &is_mounted, MAX_DEPTH);
+            let fstab = Fstab::parse(TEXT);
+            let is_mounted = |point: &Path| {
+                point.ends_with("by-hand")
+                    || (point != Path::new(unmounted) && fstab.0.iter().any(|it| it.point == point))
+            };
+            let found = fstab.find_missing(Path::new(path), &is_mounted, MAX_DEPTH);
             assert_eq!(found, is_found.then(|| unmounted.into()), "{path} without {unmounted}");
         }
     }
