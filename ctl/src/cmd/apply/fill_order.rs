@@ -24,6 +24,10 @@ pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentS
 }
 
 fn fills_for(writer: &ServiceSpec, reader: &ServiceSpec, current: &[CurrentService]) -> bool {
+    // The check may lead through the reader.
+    if writer.health.is_some() {
+        return false;
+    }
     // A writer that starts alone chooses the node, and the reader must be able to follow it there.
     let others = || current.iter().filter(|now| now.spec.name != writer.name);
     let is_in_use = |name: &str| others().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);
