@@ -31,7 +31,7 @@ pub use drain::DrainWait;
 pub use job::is_run_in_progress;
 pub use polling::Polling;
 pub use removal::RemovalWait;
-pub use service::{CompletionWait, ConvergenceWait};
+pub use service::{CompletionWait, ContainerWait, ConvergenceWait};
 pub use transfer::{TransferWait, transfer_detail};
 
 /// Minimum time between two polls. It is also at least this multiple of the duration of a poll, so that a large service

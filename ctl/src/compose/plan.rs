@@ -38,6 +38,8 @@ pub struct PlannedService {
     dependencies: BTreeMap<String, DependencyCondition>,
     /// The services that the managers let complete first.
     pub after: Vec<String>,
+    /// The services whose containers must exist first, since their images fill its new volumes.
+    pub fillers: Vec<String>,
 }
 
 impl PlannedService {
@@ -52,6 +54,7 @@ impl PlannedService {
             id,
             dependencies: BTreeMap::new(),
             after: Vec::new(),
+            fillers: Vec::new(),
         }
     }
 
@@ -64,6 +67,7 @@ impl PlannedService {
             id: now.id,
             dependencies: BTreeMap::new(),
             after: Vec::new(),
+            fillers: Vec::new(),
         }
     }
 
@@ -127,6 +131,7 @@ pub fn plan(
             id,
             dependencies: service.dependencies.clone(),
             after: service.spec.placement.after.clone(),
+            fillers: Vec::new(),
         });
     }
     let names: BTreeSet<&String> =

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use goat_core::model::RunState;
-use goat_proto::v1::{GetServiceStatusRequest, Service, ServiceStatus, SlotStatus, Task};
+use goat_proto::v1::{GetServiceStatusRequest, ListTasksRequest, Service, ServiceStatus, SlotStatus, Task};
 use tokio::time::Instant;
 
 use super::convergence::{ConvergenceTracker, held_step};
@@ -93,6 +93,33 @@ impl WaitCondition for ConvergenceWait {
 
     fn detached_hint(&self) -> String {
         format!("the service continues to converge; `goatctl service ps {}` shows its progress", self.name)
+    }
+}
+
+/// The condition that a service has had a container with its present spec. It fails as the service's convergence does.
+#[derive(Debug)]
+pub struct ContainerWait(pub ConvergenceWait);
+
+impl WaitCondition for ContainerWait {
+    fn watched_service(&self) -> &str {
+        self.0.watched_service()
+    }
+
+    async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
+        let result = self.0.poll(client, display).await?;
+        let (PollResult::Pending(_), Some(service)) = (&result, &self.0.service) else { return Ok(result) };
+        let request = ListTasksRequest { service: service.id.clone(), all: true, ..ListTasksRequest::default() };
+        let tasks = client.list_tasks(request).await?.tasks;
+        let has_container = |task: &Task| task.spec_version == service.spec_version && !task.container_id.is_empty();
+        Ok(if tasks.iter().any(has_container) { PollResult::Reached } else { result })
+    }
+
+    fn unmet(&self) -> String {
+        self.0.unmet()
+    }
+
+    fn detached_hint(&self) -> String {
+        self.0.detached_hint()
     }
 }
 

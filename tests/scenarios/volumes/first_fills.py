@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from support.cluster import Cluster
 from support.programs import expect, run
-from support.projects import Project, project_cluster, service
+from support.projects import IDLE, Project, project_cluster, service
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("git")]
@@ -72,4 +72,17 @@ def test_a_new_volume_gets_the_files_of_the_dependency(project: Project, has_fai
         project.refusal("--wait-timeout", "3s")
     project.write({"php": service(f"www:{page.parent}", image="php:1"), "nginx": nginx}, volumes={"www": {}})
     project.apply()
+    assert project.inside("nginx", f"cat {page}") == "php"
+
+
+def test_the_check_of_a_filler_may_lead_through_its_reader(project: Project) -> None:
+    page = project.directory / "www/index"
+    for name in ("php", "nginx"):
+        project.put("www/index", name)
+        project.cluster.add_image(f"{name}:1", [page.parent])
+    check = {"test": f"wget -q -T 1 -O - http://nginx:8000/{page.name} | grep php", "interval": "1s", "start_period": "10m"}
+    php = service(f"www:{page.parent}", image="php:1", healthcheck=check)
+    nginx = service(f"www:{page.parent}:ro", image="nginx:1", depends_on=["php"], script=f"httpd -p 8000 -h {page.parent}; {IDLE}")
+    project.write({"php": php, "nginx": nginx}, volumes={"www": {}})
+    project.apply("--wait-timeout", "60s")
     assert project.inside("nginx", f"cat {page}") == "php"

@@ -4,7 +4,7 @@ use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 use goat_core::service_restore::CurrentService;
 
-use crate::compose::plan::{Effect, PlannedService};
+use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
 
 /// Lets a new service wait for the changed ones in its `depends_on` whose volume it reads, as a web server reads the files of its application.
 pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService]) {
@@ -15,19 +15,19 @@ pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentS
         let is_unawaited = |name: &String| {
             service.dependencies().any(|own| own == name) && service.conditions().all(|(own, _)| own != name)
         };
-        let fillers: Vec<&ServiceSpec> =
-            changed.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current)).collect();
-        for filler in fillers {
-            service.follow(&filler.name);
-        }
+        let fillers = changed.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current));
+        service.fillers = fillers.map(|filler| filler.name.clone()).collect();
     }
 }
 
+/// Splits changes into the first ones, and those that must wait for a container of these.
+pub(super) fn split(changes: Vec<PlannedService>) -> (Vec<PlannedService>, Vec<PlannedService>) {
+    let waits = |reader: &&PlannedService| changes.iter().any(|other| reader.fillers.contains(&other.name));
+    let readers = changes.iter().filter(waits).map(|reader| reader.name.clone()).collect();
+    split_by_dependencies(changes, &readers)
+}
+
 fn fills_for(writer: &ServiceSpec, reader: &ServiceSpec, current: &[CurrentService]) -> bool {
-    // The check may lead through the reader.
-    if writer.health.is_some() {
-        return false;
-    }
     // A writer that starts alone chooses the node, and the reader must be able to follow it there.
     let others = || current.iter().filter(|now| now.spec.name != writer.name);
     let is_in_use = |name: &str| others().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use goat_core::model::RunState;
 use goat_proto::v1::Service;
 
+use super::fill_order;
 use crate::cli::{ApplyArgs, ConvergeFlags};
 use crate::cmd::removal::wait_removed;
 use crate::cmd::restore::propose_parts;
@@ -16,8 +17,8 @@ use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
 use crate::exit::{Exit, Failure, fail_with_last, print_stderr};
 use crate::wait::{
-    Change, ChangeKind, CompletionWait, ConvergenceWait, PollResult, ProgressDisplay, WaitCondition, WaitOutcome,
-    observe,
+    Change, ChangeKind, CompletionWait, ContainerWait, ConvergenceWait, PollResult, ProgressDisplay, WaitCondition,
+    WaitOutcome, observe, wait,
 };
 
 /// Attempts if other clients change the services at the same time.
@@ -71,7 +72,7 @@ pub(super) async fn roll_out(
         let is_blocked =
             |service: &&PlannedService| conditions_of([*service], planned).iter().any(|own| unmet.contains(own));
         let blocked = free.iter().filter(is_blocked).map(|service| service.name.clone()).collect();
-        let (ready, waiting) = next_changes(changes, &blocked);
+        let (ready, mut waiting) = next_changes(changes, &blocked);
         if flags.wait.detach && !waiting.is_empty() {
             let message = format!("{} must wait for other services (depends_on)", names(&waiting));
             return Err(Failure::usage(message).with_hint("use the command without --detach"));
@@ -81,22 +82,11 @@ pub(super) async fn roll_out(
             met.extend(&unmet);
             wait_for_conditions(context, &unmet, flags, progress).await
         } else {
-            let commands = ready.iter().filter_map(|service| Some((service.name.clone(), service.change.clone()?)));
-            let Some(index) = propose_parts(context, commands.collect(), &mut progress.applied, &args.message).await?
-            else {
-                return Ok(false);
-            };
-            if flags.wait.quiet {
-                context.out.names(ready.iter().map(PlannedService::id))?;
-            }
-            // A failed step would keep its service pending until the timeout.
-            match wait_for_conditions(context, &steps_of(&ready, planned), flags, progress).await {
-                Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
-                Ok(_) => wait_for_all(context, &ready.iter().collect::<Vec<_>>(), Some(index), flags, progress).await,
-                failed => {
-                    judge_heirs(context, &ready, planned, index, flags, progress).await;
-                    failed
-                }
+            let Some(made) = make_changes(context, ready, planned, args, progress).await? else { return Ok(false) };
+            waiting.extend(made.left);
+            match made.ended {
+                Some(ended) => ended,
+                None => judge_changes(context, &made.changes, planned, made.index, flags, progress).await,
             }
         };
         if !waiting.is_empty() && !matches!(result, Ok(WaitOutcome::Reached)) {
@@ -112,6 +102,101 @@ pub(super) async fn roll_out(
         }
     }
     judge_unchanged(context, planned, &mut met, flags, progress).await.map(|()| true)
+}
+
+/// The changes that were made together, and are judged together.
+#[derive(Default)]
+struct MadeChanges {
+    changes: Vec<PlannedService>,
+    /// The log index of the first ones.
+    index: u64,
+    /// The changes that were not made, since a service that fills their volumes has got no container.
+    left: Vec<PlannedService>,
+    /// The result, if a timeout or Ctrl-C has ended the wait for that.
+    ended: Option<Result<WaitOutcome, Failure>>,
+}
+
+/// Makes changes in the [order of their fills](fill_order). Returns `None` if another client has changed a service.
+async fn make_changes(
+    context: &CommandContext,
+    changes: Vec<PlannedService>,
+    planned: &[PlannedService],
+    args: &ApplyArgs,
+    progress: &mut Progress,
+) -> Result<Option<MadeChanges>, Failure> {
+    let mut made = MadeChanges { left: changes, ..MadeChanges::default() };
+    while !made.left.is_empty() {
+        let (first, left) = fill_order::split(made.left);
+        let commands = first.iter().filter_map(|service| Some((service.name.clone(), service.change.clone()?)));
+        let Some(index) = propose_parts(context, commands.collect(), &mut progress.applied, &args.message).await?
+        else {
+            return Ok(None);
+        };
+        if args.wait.wait.quiet {
+            context.out.names(first.iter().map(PlannedService::id))?;
+        }
+        if made.changes.is_empty() {
+            made.index = index;
+        }
+        let is_filler = |service: &&PlannedService| left.iter().any(|reader| reader.fillers.contains(&service.name));
+        let fillers: Vec<_> = first.iter().filter(is_filler).collect();
+        let outcome = wait_for_containers(context, &fillers, planned, index, &args.wait, progress).await;
+        made.changes.extend(first);
+        made.left = left;
+        match outcome {
+            Ok(WaitOutcome::Reached) => continue,
+            Ok(WaitOutcome::Detached) => progress.is_interrupted = true,
+            // The verdict on the changes repeats it, next to those on the other services.
+            Err(ref failure) if matches!(failure.exit, Exit::TasksFail | Exit::CannotBePlaced) => break,
+            Err(_) => {}
+        }
+        made.ended = Some(outcome);
+        break;
+    }
+    Ok(Some(made))
+}
+
+/// Waits until each service has a container. It need not be healthy, since its check may lead through a service that waits.
+async fn wait_for_containers(
+    context: &CommandContext,
+    services: &[&PlannedService],
+    planned: &[PlannedService],
+    index: u64,
+    flags: &ConvergeFlags,
+    progress: &mut Progress,
+) -> Result<WaitOutcome, Failure> {
+    if services.is_empty() {
+        return Ok(WaitOutcome::Reached);
+    }
+    let mut outcome =
+        wait_for_conditions(context, &steps_of(services.iter().copied(), planned), flags, progress).await?;
+    for convergence in convergence_waits(context, services, Some(index), flags).await?.1 {
+        if outcome == WaitOutcome::Reached {
+            let condition = &mut ContainerWait(convergence);
+            outcome = wait(&context.client, condition, flags.wait.wait_timeout, index, flags.wait.quiet).await?;
+        }
+    }
+    Ok(outcome)
+}
+
+/// Waits for the steps of changed services, and then for the services.
+async fn judge_changes(
+    context: &CommandContext,
+    changed: &[PlannedService],
+    planned: &[PlannedService],
+    index: u64,
+    flags: &ConvergeFlags,
+    progress: &mut Progress,
+) -> Result<WaitOutcome, Failure> {
+    // A failed step would keep its service pending until the timeout.
+    match wait_for_conditions(context, &steps_of(changed, planned), flags, progress).await {
+        Ok(WaitOutcome::Detached) if !flags.wait.detach => Ok(WaitOutcome::Detached),
+        Ok(_) => wait_for_all(context, &changed.iter().collect::<Vec<_>>(), Some(index), flags, progress).await,
+        failed => {
+            judge_heirs(context, changed, planned, index, flags, progress).await;
+            failed
+        }
+    }
 }
 
 /// Splits changes into the next ones and the rest. Removals that another service waits for are made alone: a failure next to
