@@ -86,3 +86,16 @@ def test_the_check_of_a_filler_may_lead_through_its_reader(project: Project) -> 
     project.write({"php": php, "nginx": nginx}, volumes={"www": {}})
     project.apply("--wait-timeout", "60s")
     assert project.inside("nginx", f"cat {page}") == "php"
+
+
+@pytest.mark.parametrize("is_list_deleted", [False, True])
+def test_a_sent_file_does_not_replace_the_rows_of_a_volume_without_a_list(project: Project, is_list_deleted: bool) -> None:
+    project.put(".gitignore", "" if is_list_deleted else "data/*\n!data/.gitkeep")
+    project.put("data/.gitkeep", "")
+    project.write({"db": service("./data:/data")})
+    project.apply()
+    project.inside("db", "rm -f /data/.goat-files; echo live >/data/rows")
+    project.put(".gitignore", "")
+    project.put("data/rows", "local")
+    expect(project.refusal(), "rows has changed in the project and in the task")
+    assert project.inside("db", "cat /data/rows") == "live"

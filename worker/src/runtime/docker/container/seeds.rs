@@ -22,6 +22,7 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::text::{fetch_command, shell_path};
@@ -32,9 +33,10 @@ use super::labels;
 use super::volume_access::{Location, VolumeAccess};
 use crate::runtime::docker::{DockerRuntime, volumes};
 use crate::runtime::{Error, VolumeData};
+use crate::task::archive::{self, Entry};
 use crate::task::{StartRequest, TaskMeta, files};
 use directory::Directory;
-use list::Seed;
+use list::{Node, Seed};
 
 /// The file in a task's directory with its [`Loans`].
 const LOANS: &str = "loans.json";
@@ -129,7 +131,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         }
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let previewed = preview(&opened.access, &seed, predecessor, &lenders).await;
+        let previewed = preview(runtime, &opened.access, &seed, predecessor, &lenders).await;
         if let Some((writer, conflicts)) = opened.close(previewed).await?
             && let Some(first) = conflicts.first()
         {
@@ -154,6 +156,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
 
 /// Returns the running task whose update a conflict would stop, and the conflicts.
 async fn preview(
+    runtime: &DockerRuntime,
     access: &VolumeAccess<'_>,
     seed: &Seed,
     predecessor: Option<&User>,
@@ -162,7 +165,24 @@ async fn preview(
     let directory = Directory::read(access).await?;
     let lender = lenders.iter().copied().find(|user| directory.is_merged_by(&user.meta.service));
     let Some(writer) = predecessor.or(lender) else { return Ok(None) };
-    Ok(Some((writer.meta.clone(), directory.preview(seed).await?)))
+    // No file was sent before, or the program has deleted the list. The writer's archives then tell its files from sent ones.
+    let conflicts = if seed.is_update && !directory.has_list() {
+        let sent = files_sent_to(&files::dir_of(runtime.node, writer.meta.task));
+        let is_as_sent = |entry: &Entry| sent.contains(&(entry.path.clone(), Node::of(entry).hash));
+        directory.preview_unlisted(seed, is_as_sent).await?
+    } else {
+        directory.preview(seed).await?
+    };
+    Ok(Some((writer.meta.clone(), conflicts)))
+}
+
+/// Returns the paths and hashes of the files in all archives in a task's directory.
+fn files_sent_to(dir: &Path) -> BTreeSet<(PathBuf, Option<String>)> {
+    let present = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let regular = present.filter(|file| file.file_type().is_ok_and(|kind| kind.is_file()));
+    let entries = regular.filter_map(|file| archive::read(&std::fs::read(file.path()).ok()?).ok()).flatten();
+    let hashed = entries.map(|entry| (entry.path.clone(), Node::of(&entry).hash));
+    hashed.filter(|(_, hash)| hash.is_some()).collect()
 }
 
 /// Merges the files that the task's slot has not had before.

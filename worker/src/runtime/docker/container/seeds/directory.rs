@@ -54,6 +54,10 @@ impl<'a> Directory<'a> {
         Ok(Self { access, list })
     }
 
+    pub(super) fn has_list(&self) -> bool {
+        self.list.is_some()
+    }
+
     fn open_merge(&self) -> Option<&OpenMerge> {
         self.list.as_ref()?.open.as_ref()
     }
@@ -97,6 +101,19 @@ impl<'a> Directory<'a> {
         let plan = merge.plan(&self.find(merge.paths_to_read()).await?);
         self.check_space(list, &plan, FailureReason::CreateFailed).await?;
         Ok(plan.conflicts)
+    }
+
+    /// Returns the paths that an update would set aside in a directory without a list, unless `is_as_sent` accepts them.
+    pub(super) async fn preview_unlisted(
+        &self,
+        seed: &Seed,
+        is_as_sent: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<PathBuf>, Error> {
+        let merge = Merge::of_seed(None, seed, true, PathBuf::new());
+        let found = self.find(merge.paths_to_read()).await?;
+        let mut conflicts = merge.plan(&found).conflicts;
+        conflicts.retain(|path| found.incomplete.contains(path) || !found.entries.get(path).is_some_and(&is_as_sent));
+        Ok(conflicts)
     }
 
     async fn check_space(&self, list: &List, plan: &Plan, reason: FailureReason) -> Result<(), Error> {
