@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use futures::stream;
+use goat_compose_file::clean_path;
 use goat_core::model::Driver;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
 use rustix::io::Errno;
@@ -46,7 +47,7 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
 async fn check_is_reachable(client: &Client, task: &str, path: &str) -> Result<(), Failure> {
     let spec = find_task(client, task).await?.spec.and_then(|spec| spec_of(Some(&spec)).ok());
     let Some(spec) = spec.filter(|spec| spec.driver == Driver::Docker) else { return Ok(()) };
-    let path = Path::new("/").join(path);
+    let path = clean_path(&Path::new("/").join(path));
     // Each mount with whether it is a tmpfs. Of two at one target, the later one counts.
     let mut mounts = vec![(SHARED_MEMORY, true)];
     mounts.extend(spec.mounts.iter().map(|mount| (mount.target.as_str(), mount.tmpfs.is_some())));

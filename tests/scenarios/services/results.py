@@ -1,6 +1,7 @@
 """A command reports the result that its user wants, and not only its own step."""
 
 import json
+import signal
 import subprocess
 import time
 from collections.abc import Iterator, Mapping
@@ -13,6 +14,9 @@ from support.projects import Project, service
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
+
+# More than the buffers between goatctl and Docker hold.
+LARGE_BYTES = 256 << 20
 
 
 @pytest.fixture(scope="module")
@@ -94,5 +98,30 @@ def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Pat
     (directory / "dump").write_text("rows")
     expect(cluster.refusal("cp", "db.1:/scratch", directory / "out"), 'in the tmpfs at "/scratch"')
     expect(cluster.refusal("cp", directory / "dump", "db.1:/dev/shm/dump"), 'in the tmpfs at "/dev/shm"')
+    expect(cluster.refusal("cp", directory / "dump", "db.1:/scratch/kept/../dump"), 'in the tmpfs at "/scratch"')
     cluster.goatctl("cp", directory / "dump", "db.1:/scratch/kept/dump")
     assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"
+
+
+def freeze_during_copy(copy: subprocess.Popen[bytes], written_bytes: int) -> None:
+    """Lets goatctl run in short turns, until it has written this much to files and sockets."""
+
+    def has_written() -> bool:
+        copy.send_signal(signal.SIGCONT)
+        time.sleep(0.1)
+        copy.send_signal(signal.SIGSTOP)
+        return int(Path(f"/proc/{copy.pid}/io").read_text().split()[3]) > written_bytes
+
+    wait_until("the copy is under way", has_written)
+
+
+def test_an_interrupted_copy_leaves_the_file_of_the_task(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("exec", "db.1", "--", "sh", "-c", "echo precious >/data/rows")
+    with (directory / "rows").open("wb") as rows:
+        rows.truncate(LARGE_BYTES)
+    with cluster.in_background("cp", directory / "rows", "db.1:/data/rows", log=directory / "log") as copy:
+        # goatctl first writes the whole archive into a file.
+        freeze_during_copy(copy, LARGE_BYTES + (16 << 20))
+        copy.kill()
+    assert cluster.goatctl("exec", "db.1", "--", "head", "-c", "20", "/data/rows") == "precious\n"

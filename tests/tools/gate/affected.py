@@ -55,7 +55,7 @@ FEATURES = {
         "scenarios/volumes/renames",
     ],
     r"cmd/apply|cmd/stack|cmd/restore|cmd/image|compose/(export|backups|build)": ["scenarios/services/projects"],
-    r"addresses|cmd/update|data_directory": ["scenarios/services/results"],
+    r"addresses|cmd/update|data_directory|cmd/copy|session/exec": ["scenarios/services/results"],
     r"docker_api": ["tests/e2e::docker_api", "tests/harm::tools"],
     r"network|endpoints": ["tests/harm::packets", "tests/e2e::ingress"],
     r"lease|fence|isolation|rivals": ["tests/harm::fencing"],

@@ -2,6 +2,7 @@
 //!
 //! The command is killed if the connection or the user's client ends before it.
 
+mod copies;
 mod operations;
 mod output;
 

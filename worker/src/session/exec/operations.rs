@@ -12,6 +12,7 @@ use goat_proto::v1::{ExecStart, TaskUsage};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::copies;
 use crate::network::diagnostics::{self, trace};
 use crate::runtime::{
     AttachedCommand, CommandControl, Error, LogChunk, LogStream, Runtime, TerminalSize, UserCommand, stores,
@@ -40,11 +41,13 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
     let output = match operation {
         WorkerOperation::CopyFrom(request) => {
             let (meta, runtime) = task?;
-            runtime.copy_from(&meta, &request.path).await.map_err(|error| error.to_string())?
+            let archive = runtime.copy_from(&meta, &request.path).await.map_err(|error| error.to_string())?;
+            copies::download(archive, deps.node.identity.root().into())
         }
         WorkerOperation::CopyTo(request) => {
-            let (meta, runtime) = task?;
-            output_of(async move { runtime.copy_to(&meta, &request.directory, archive).await.map(|()| Vec::new()) })
+            let dir = deps.node.identity.root().into();
+            let upload = copies::upload(archive, dir, task?, request.directory, deps.tasks.clone());
+            output_of(upload.map_ok(|()| Vec::new()))
         }
         WorkerOperation::GetUsage(_) => output_of(measure(task?).map_ok(|usage| usage.encode_to_vec())),
         WorkerOperation::ListProcesses(request) => {
