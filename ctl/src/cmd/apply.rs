@@ -59,6 +59,14 @@ struct Additions {
     preview: Preview,
 }
 
+impl Additions {
+    /// Takes back or names what a failed rollout has left of them.
+    async fn after_failure(&self, context: &CommandContext, planned: &[PlannedService], before: &[CurrentService]) {
+        self.backups.take_back_commands(context, planned, before).await;
+        self.sent.report_after_failure(&context.client, before).await;
+    }
+}
+
 pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Failure> {
     let mut stack = project::load(context, &args).await?;
     let (mut current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
@@ -111,7 +119,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
                 let mut failure = renames.after_failure(context, failure, &progress, &additions.backups, &args).await;
                 if !progress.is_interrupted {
                     failure = shared_rollback::follow(context, failure, &planned, &current, &progress, &args).await;
-                    additions.sent.report_after_failure(&context.client, &current).await;
+                    additions.after_failure(context, &planned, &current).await;
                 }
                 return Err(failure);
             }

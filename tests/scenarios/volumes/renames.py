@@ -15,6 +15,7 @@ from support.projects import (
     writer,
     writers_in_turn,
 )
+from support.restic import PASSWORD, restic
 from support.waiting import wait_until
 
 pytestmark = pytest.mark.docker
@@ -230,6 +231,23 @@ def test_a_rename_that_fits_nowhere_removes_nothing(cluster: Cluster, project: P
     for worker in WORKERS:
         cluster.goatctl("node", "activate", worker)
     project.apply("--prune")
+
+
+@pytest.mark.requires("restic")
+def test_a_failed_update_leaves_the_earlier_dump_command(cluster: Cluster, project: Project) -> None:
+    def write(definition: dict[str, object], dump: str) -> None:
+        backup = {"store": str(project.directory / "store"), "password_secret": project.name, "dump": dump}
+        project.write({"db": definition}, volumes={"data": {"x-goat": {"backup": backup}}})
+
+    cluster.goatctl("secret", "create", project.name, "-", stdin=PASSWORD)
+    write(service("data:/data"), "echo rows")
+    project.apply()
+    deploy = {"update_config": {"failure_action": "rollback", "monitor": "30s"}, "rollback_config": {"monitor": "0s"}}
+    write(service("data:/data", script="exit 1", deploy=deploy), "newer-dump")
+    project.refusal()
+    wait_until("the earlier revision runs", lambda: project.inside("db", "echo runs"))
+    cluster.goatctl("volume", "backup", f"{project.name}_data")
+    assert restic(project.directory / "store", "dump", "latest", "dump") == "rows\n"
 
 
 @pytest.mark.parametrize("steps", [{}, {"pre_start": [{"command": ["false"]}]}], ids=["command", "step"])

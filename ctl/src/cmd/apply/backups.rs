@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use goat_core::model::backup::{BackupSettings, place_of};
 use goat_core::model::volume::local_mounts;
 use goat_core::model::{FileKind, Mode, ServiceSpec};
+use goat_core::service_restore::CurrentService;
 use goat_proto::v1;
 
 use super::data::{Found, allows, may_have_volumes};
@@ -12,10 +13,12 @@ use super::versions::NewFile;
 use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
+use crate::cmd::restore::current_services;
 use crate::cmd::volume::{backup, parts};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
+use crate::compose::plan::{PlannedService, current_spec};
 use crate::exit::{Failure, print_stderr};
 
 #[derive(Debug, Default)]
@@ -123,6 +126,41 @@ impl BackupChanges {
         Ok(())
     }
 
+    /// Takes back the commands for dumps and loads if a failed `apply` has left their server with its earlier spec. They may name
+    /// a program, a user or a database that only the failed revision has.
+    pub async fn take_back_commands(
+        &self,
+        context: &CommandContext,
+        planned: &[PlannedService],
+        before: &[CurrentService],
+    ) {
+        for (volume, settings) in &self.changes {
+            let Some((new, earlier)) = settings.as_ref().zip(self.earlier.get(volume)) else { continue };
+            let returned = v1::BackupSettings {
+                method: earlier.method.clone(),
+                dump_command: earlier.dump_command.clone(),
+                load_command: earlier.load_command.clone(),
+                dump_service: earlier.dump_service.clone(),
+                ..new.clone()
+            };
+            if new.dump_command.is_empty() || returned == *new {
+                continue;
+            }
+            let runs_commands = |spec: &&ServiceSpec| {
+                let writes = spec.mounts.iter().any(|mount| mount.source == *volume && !mount.read_only);
+                spec.name == new.dump_service || (new.dump_service.is_empty() && writes && !spec.runs_once())
+            };
+            let servers = planned.iter().filter_map(PlannedService::new_spec).filter(runs_commands);
+            let old_specs: Vec<_> = servers.filter_map(|spec| current_spec(before, &spec.name)).collect();
+            if let Err(failure) = set_if_unchanged(context, &old_specs, volume, returned).await {
+                print_stderr(&format!(
+                    "warning: the backups of {volume} keep their new commands, and may fail: {}",
+                    failure.message
+                ));
+            }
+        }
+    }
+
     /// Takes back the settings that were meant for the heirs of a service that has stayed or returned.
     pub async fn take_back(&self, client: &Client, old: &ServiceSpec, heirs: &[&str]) {
         for (volume, settings) in &self.changes {
@@ -143,6 +181,25 @@ impl BackupChanges {
             });
         }
     }
+}
+
+/// Stores a volume's earlier commands if these servers have kept their specs, or have been rolled back to them.
+async fn set_if_unchanged(
+    context: &CommandContext,
+    servers: &[&ServiceSpec],
+    volume: &str,
+    settings: v1::BackupSettings,
+) -> Result<(), Failure> {
+    let Some(first) = servers.first() else { return Ok(()) };
+    let now = current_services(context).await?;
+    if servers.iter().all(|old| current_spec(&now, &old.name) == Some(*old)) {
+        backup::set(&context.client, volume, Some(settings), false).await?;
+        print_stderr(&format!(
+            "note: the backups of {volume} keep their earlier method and commands, since {} was not updated",
+            first.name
+        ));
+    }
+    Ok(())
 }
 
 /// Describes the changes of where, how and when backups are made, and of how long they stay.
