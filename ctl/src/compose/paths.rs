@@ -358,6 +358,7 @@ fn add(
         Kind::Data(name) | Kind::Copy(name) => (name, ""),
         Kind::Part { volume, subpath, .. } => (volume, subpath.as_str()),
     };
+    check_may_create(one, volume, context);
     let options = Some(v1::VolumeOptions { no_copy: true, ..Default::default() });
     spec.mounts.push(v1::Mount { source: volume.clone(), subpath: subpath.into(), volume: options, ..mount.clone() });
     // The files of a part come with those of the outer path.
@@ -369,6 +370,20 @@ fn add(
     let seed = seeds.of(one, &destination, spec)?;
     spec.files.extend(seed);
     Ok(())
+}
+
+/// Refuses an empty volume in place of a missing path, if the mount has `create_host_path: false`.
+fn check_may_create(one: &ProjectPath<'_>, volume: &str, context: &Context<'_>) {
+    let option = one.field.get("bind").and_then(|bind| bind.get("create_host_path"));
+    let must_exist = option.is_some_and(|option| option.boolean() == Some(false));
+    // The check of a file without a manager has no first name, and cannot know the volumes.
+    let is_new = !context.target.first_name.is_empty() && !context.target.data.contains(volume);
+    if must_exist && is_new && !one.path.exists() {
+        one.field.error(format!(
+            "{} does not exist, and `create_host_path` is false; create it, or restore the volume {volume}",
+            one.relative
+        ));
+    }
 }
 
 /// Returns the directories of a volume that are data of the services that mount them.

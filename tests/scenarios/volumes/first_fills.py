@@ -99,3 +99,13 @@ def test_a_sent_file_does_not_replace_the_rows_of_a_volume_without_a_list(projec
     project.put("data/rows", "local")
     expect(project.refusal(), "rows has changed in the project and in the task")
     assert project.inside("db", "cat /data/rows") == "live"
+
+
+def test_a_path_that_must_exist_does_not_start_empty(project: Project) -> None:
+    project.write({"db": service({"type": "bind", "source": "./db", "target": "/data", "bind": {"create_host_path": False}})})
+    expect(project.refusal(), "db does not exist", "create_host_path")
+    (project.directory / "db").mkdir()
+    project.apply()
+    # A fresh checkout lacks the directory, but the cluster has its data.
+    (project.directory / "db").rmdir()
+    expect(project.apply(), "nothing to do")
