@@ -101,6 +101,8 @@ pub struct Packed {
     pub files: BTreeMap<PathBuf, PackedFile>,
     /// The paths that were left out since git ignores them.
     pub ignored: Vec<PathBuf>,
+    /// The directories named `.git`, which are always left out.
+    pub repositories: Vec<PathBuf>,
 }
 
 impl Packed {
@@ -216,6 +218,9 @@ impl<'a> Packer<'a> {
         let dir = self.dir.join(parent);
         let mut names = names_in(&dir).map_err(|error| named(parent, error))?;
         names.retain(|name| !covered.contains_key(&parent.join(name)));
+        if dir.join(".git").is_dir() {
+            self.packed.repositories.push(parent.join(".git"));
+        }
         let skipped = ignored.map(|ignored| ignored.among(&dir, &names)).unwrap_or_default();
         for name in names {
             let path = parent.join(&name);

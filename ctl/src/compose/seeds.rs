@@ -165,6 +165,7 @@ impl<'a> Seeds<'a> {
         let selection = Selection { covered: to.covered, hollow: &to.hollow, is_writable: true, ignored, owners };
         let packed = archive::pack(path, &selection)?;
         warn_about_ignored(one, &packed.ignored);
+        self.warn_about_repositories(one, to.volume, &packed.repositories);
         let seed = file(packed.compress(if ignored.is_some() { comment } else { ARCHIVE_OF_FIRST_FILL })?);
 
         let equivalents =
@@ -193,6 +194,21 @@ impl<'a> Seeds<'a> {
         } else if self.target.data.contains(to.volume) && archive::has_files(path, Some(self.ignored)) {
             field.warn(format!(
                 "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
+            ));
+        }
+    }
+
+    /// Programs such as wikis keep their history in a repository. That of the project itself is no data.
+    fn warn_about_repositories(&self, one: &ProjectPath<'_>, volume: &str, repositories: &[PathBuf]) {
+        let ProjectPath { field, path, relative, .. } = one;
+        if let Some(first) = repositories.first()
+            && !self.target.data.contains(volume)
+            && !self.project_dir.starts_with(path)
+        {
+            field.warn(format!(
+                "{relative}/{} is not sent, like every .git; if the program needs it, use {}",
+                first.display(),
+                import_hint(volume, relative)
             ));
         }
     }

@@ -109,3 +109,11 @@ def test_a_path_that_must_exist_does_not_start_empty(project: Project) -> None:
     # A fresh checkout lacks the directory, but the cluster has its data.
     (project.directory / "db").rmdir()
     expect(project.apply(), "nothing to do")
+
+
+def test_a_repository_that_a_first_fill_leaves_out_is_named(project: Project) -> None:
+    project.put("data/wiki/.git/HEAD", "history")
+    project.write({"db": service("./data:/data")})
+    expect(project.apply(), "data/wiki/.git is not sent", "goatctl volume import shop__copy.data data")
+    project.cluster.goatctl("volume", "import", "shop__copy.data", project.directory / "data", "--force", "--monitor", "0")
+    assert project.inside("db", "cat /data/wiki/.git/HEAD") == "history"
