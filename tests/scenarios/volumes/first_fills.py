@@ -80,7 +80,7 @@ def test_the_check_of_a_filler_may_lead_through_its_reader(project: Project) -> 
     for name in ("php", "nginx"):
         project.put("www/index", name)
         project.cluster.add_image(f"{name}:1", [page.parent])
-    check = {"test": f"wget -q -T 1 -O - http://nginx:8000/{page.name} | grep php", "interval": "1s", "start_period": "10m"}
+    check = {"test": f"wget -q -O - http://nginx:8000/{page.name} | grep php", "interval": "1s", "start_period": "10m"}
     php = service(f"www:{page.parent}", image="php:1", healthcheck=check)
     nginx = service(f"www:{page.parent}:ro", image="nginx:1", depends_on=["php"], script=f"httpd -p 8000 -h {page.parent}; {IDLE}")
     project.write({"php": php, "nginx": nginx}, volumes={"www": {}})
