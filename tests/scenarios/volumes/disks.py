@@ -90,10 +90,11 @@ def test_a_reader_does_not_hold_the_empty_directory_for_the_writer(cluster: Clus
         cluster.remove_services()
 
 
-def test_an_import_stops_no_task_for_a_disk_that_it_cannot_replace(cluster: Cluster, directory: Path) -> None:
+@pytest.mark.parametrize("point", [".", ".."], ids=["files", "volume"])
+def test_an_import_stops_no_task_for_a_disk_that_it_cannot_replace(cluster: Cluster, directory: Path, point: str) -> None:
     cluster.create_container_service("db", DATABASE, "--mount", "data:/data")
     (task,) = cluster.running("db")
     (directory / "db").write_text("rows")
-    with mounted(cluster.files("data"), cluster.files("data")):
+    with mounted(cluster.files("data") / point, cluster.files("data") / point):
         expect(cluster.refusal("volume", "import", "data", directory, "--force"), "that directory cannot be replaced")
     assert [row["id"] for row in cluster.running("db")] == [task["id"]]

@@ -103,6 +103,14 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
             dir.display()
         )));
     }
+    let staging = job.machine.volumes().staging_dir(job.id).await?;
+    if dir.parent().and_then(mount_points::mount_point_of) != mount_points::mount_point_of(&staging) {
+        return Err(Error::permanent(format!(
+            "{} is on another file system than Docker's other volumes, so that directory cannot be replaced; remove the link or \
+             the mount above it while the service is stopped, or choose another node",
+            dir.display()
+        )));
+    }
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     // Once the tasks have stopped, the exchange waits for a reader that has come since.
     let is_preparing = order.phase == TransferPhase::Preparing.wire_name();
