@@ -76,6 +76,11 @@ impl StartRequest {
         !self.arriving_volumes.is_empty()
     }
 
+    /// Whether a transfer will stop another task for this one.
+    pub const fn is_for_transfer(&self) -> bool {
+        self.resumed_container.is_some() || self.is_trial()
+    }
+
     /// Ends the trial. The task must then find those of the volumes that it mounts.
     pub fn require_arrived_volumes(&mut self) {
         for source in std::mem::take(&mut self.arriving_volumes) {

@@ -16,8 +16,7 @@ const DRIVER_FAILURE: &str = "failed to initialize logging driver";
 
 /// Starts a container without a program. Docker starts the log driver first, so its error tells which of both has failed.
 pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    let is_successor = request.resumed_container.is_some() || request.is_trial();
-    if !is_successor || !DRIVERS.contains(&request.spec.container.log_driver.as_str()) {
+    if !request.is_for_transfer() || !DRIVERS.contains(&request.spec.container.log_driver.as_str()) {
         return Ok(());
     }
     let body = ContainerCreateBody {

@@ -32,7 +32,7 @@ pub(crate) async fn image(runtime: &DockerRuntime, request: &StartRequest) -> Re
 
 /// Fails if the node lacks a device of a transfer's successor, or the directory or disk behind one of its volumes.
 pub(super) async fn check_paths(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    if request.resumed_container.is_none() && !request.is_trial() {
+    if !request.is_for_transfer() {
         return Ok(());
     }
     let mut paths = Vec::new();
