@@ -146,7 +146,8 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
     // Extracting nothing shows whether the path is a directory.
     let probe = extract(client, task, path, io::repeat(0).take(EMPTY_ARCHIVE_BYTES)).await;
     let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
-        (Ok(()), _) => (path, from.file_name().map_or(Path::new("."), Path::new)),
+        // With an empty name, only the contents of `.` are packed, and the task's directory keeps its owner and its mode.
+        (Ok(()), _) => (path, Path::new(from.file_name().unwrap_or_default())),
         (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
         (Err(_), (dir, name)) => (if dir.is_empty() { "/" } else { dir }, Path::new(name)),
     };

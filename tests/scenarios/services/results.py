@@ -125,3 +125,12 @@ def test_an_interrupted_copy_leaves_the_file_of_the_task(cluster: Cluster, direc
         freeze_during_copy(copy, LARGE_BYTES + (16 << 20))
         copy.kill()
     assert cluster.goatctl("exec", "db.1", "--", "head", "-c", "20", "/data/rows") == "precious\n"
+
+
+def test_a_copy_of_the_current_directory_leaves_the_owner_of_the_target(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("exec", "db.1", "--", "sh", "-c", "chown 999 /data; chmod 750 /data")
+    (directory / "inner").mkdir()
+    (directory / "rows").write_text("rows")
+    cluster.goatctl("cp", directory / "inner/..", "db.1:/data")
+    assert cluster.goatctl("exec", "db.1", "--", "sh", "-c", "stat -c '%u %a' /data; cat /data/rows") == "999 750\nrows"
