@@ -23,6 +23,8 @@ const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
 /// The tmpfs that each container has.
 const SHARED_MEMORY: &str = "/dev/shm";
 
+/// Begins the name of what is still being written. Ctrl-C leaves it behind, so it must not be hidden.
+pub(super) const PARTIAL: &str = "goatctl-partial-";
 pub(super) const SAME_NAME: &str = "this file system takes it for another name, which may differ only in case";
 
 pub async fn copy(context: &CommandContext, source: &str, destination: &str) -> Result<(), Failure> {
@@ -71,7 +73,7 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
         Path::new(path).file_name().ok_or_else(|| Failure::usage(format!("{path:?} does not end with a name")))?;
     let to = &std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() }).map_err(failed(to))?;
     // The node decides what the archive contains, so only the requested name leaves this directory.
-    let staging = tempfile::tempdir_in(to.parent().unwrap_or(to)).map_err(failed(to))?;
+    let staging = tempfile::TempDir::with_prefix_in(PARTIAL, to.parent().unwrap_or(to)).map_err(failed(to))?;
     let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
     let request = CopyFromRequest { task: task.into(), path: path.trim_end_matches("/.").into() };
     let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));

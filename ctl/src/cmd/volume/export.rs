@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, Timespec, Timestamps};
 use super::{named, nested};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
-use crate::cmd::copy::{SAME_NAME, publish, publish_file};
+use crate::cmd::copy::{PARTIAL, SAME_NAME, publish, publish_file};
 use crate::cmd::file::report;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
@@ -59,14 +59,14 @@ pub async fn export(
     let failed = |error: io::Error| Failure::failed(format!("{}: {error}", destination.display()));
     let to = std::path::absolute(destination).map_err(failed)?;
     let parent = to.parent().unwrap_or(&to);
-    let mut archive = tempfile::NamedTempFile::new_in(parent).map_err(failed)?;
+    let mut archive = tempfile::NamedTempFile::with_prefix_in(PARTIAL, parent).map_err(failed)?;
     download(client, &volume, |data| archive.write_all(data).map_err(failed)).await?;
     let bytes = archive.stream_position().map_err(failed)?;
     if is_archive {
         let (file, path) = archive.into_parts();
         publish_file(&file, &to, || Ok(path.persist_noclobber(&to)?)).map_err(failed)?;
     } else {
-        let staging = tempfile::tempdir_in(parent).map_err(failed)?;
+        let staging = tempfile::TempDir::with_prefix_in(PARTIAL, parent).map_err(failed)?;
         let files = staging.path().join("files");
         unpack(archive.reopen().map_err(failed)?, &files)
             .and_then(|()| publish(archive.as_file(), || std::fs::rename(&files, &to)))
