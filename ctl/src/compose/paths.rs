@@ -19,7 +19,7 @@ use goat_proto::v1;
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
 use super::ignored::Ignored;
-use super::seeds::{DOCKER_DEFAULT, Destination, Seeds, SentDirectory, archive_at, import_hint};
+use super::seeds::{DOCKER_DEFAULT, Destination, Seeds, SentDirectory, Writers, archive_at, import_hint};
 use super::service::PartialService;
 use super::volumes::ProjectPath;
 use super::{Context, path_label};
@@ -217,10 +217,20 @@ fn needs_mount_points(dir: &Path, drafts: &[PartialService<'_>]) -> bool {
     })
 }
 
+fn writers_of(drafts: &[PartialService<'_>]) -> Writers {
+    let mut writers = Writers::new();
+    for draft in drafts {
+        for one in draft.paths.iter().filter(|one| is_writer(one)) {
+            writers.entry(one.path.clone()).or_default().extend(draft.spec.container.clone());
+        }
+    }
+    writers
+}
+
 /// Turns the paths of all services into mounts and files.
 pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Context<'_>) -> Resolved {
     let ignored = Ignored::new(root, &context.project.dir);
-    let seeds = Seeds::new(context, &ignored);
+    let seeds = Seeds::new(context, &ignored, writers_of(drafts));
     let kinds = classify_all(drafts, context, &ignored);
     let volumes = kinds.values().filter_map(|(kind, one)| match kind {
         Kind::Data(name) | Kind::Copy(name) => Some((name, one)),

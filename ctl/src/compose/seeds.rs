@@ -55,6 +55,9 @@ pub struct Destination<'a> {
     pub hollow: BTreeSet<PathBuf>,
 }
 
+/// The containers of all services that write each path of the project.
+pub type Writers = BTreeMap<PathBuf, Vec<v1::ContainerOptions>>;
+
 /// Makes the seeds of a stack.
 #[derive(Debug)]
 pub struct Seeds<'a> {
@@ -62,16 +65,18 @@ pub struct Seeds<'a> {
     files: &'a Files<'a>,
     project_dir: &'a Path,
     ignored: &'a Ignored<'a>,
+    writers: Writers,
     sent: RefCell<Vec<SentDirectory>>,
 }
 
 impl<'a> Seeds<'a> {
-    pub fn new(context: &'a Context<'_>, ignored: &'a Ignored<'a>) -> Self {
+    pub fn new(context: &'a Context<'_>, ignored: &'a Ignored<'a>, writers: Writers) -> Self {
         Self {
             target: context.target,
             files: &context.files,
             project_dir: &context.project.dir,
             ignored,
+            writers,
             sent: RefCell::default(),
         }
     }
@@ -128,7 +133,7 @@ impl<'a> Seeds<'a> {
         let access = match present {
             None => local,
             Some(present) if takes_files => self.meant_access(one, local, present, spec),
-            Some(present) => safe_access(one, self.meant_access(one, local, present, spec), present, spec),
+            Some(present) => self.safe_access(one, self.meant_access(one, local, present, spec), present, spec),
         };
         let is_corrected = present.is_some_and(|present| present != access);
         let comment = if is_corrected {
@@ -263,33 +268,33 @@ impl<'a> Seeds<'a> {
         }
         Access(present_user, present_group, mode)
     }
-}
 
-/// Keeps the owner and the mode of live data if those of this checkout would lock its task out, as after a local run with rootless Docker.
-fn safe_access(one: &ProjectPath<'_>, meant: Access, present: Access, spec: &v1::ServiceSpec) -> Access {
-    if meant == present {
-        return meant;
-    }
-    let [from, to] = [present, meant].map(|Access(user, group, mode)| format!("{user}:{group} with mode {mode:o}"));
-    let relative = &one.relative;
-    match (can_write(spec, present), can_write(spec, meant)) {
-        (Some(true), Some(false)) => {
+    /// Keeps the owner and the mode of live data if those of this checkout would lock a task out, as after a local run with rootless Docker.
+    fn safe_access(&self, one: &ProjectPath<'_>, meant: Access, present: Access, spec: &v1::ServiceSpec) -> Access {
+        if meant == present {
+            return meant;
+        }
+        let [from, to] = [present, meant].map(|Access(user, group, mode)| format!("{user}:{group} with mode {mode:o}"));
+        let relative = &one.relative;
+        let is_locked_out =
+            |writer| can_write(writer, present) == Some(true) && can_write(writer, meant) == Some(false);
+        if self.writers.get(&one.path).into_iter().flatten().any(is_locked_out) {
             one.field.warn(format!(
-                "{relative} stays {from} in the cluster, since the task's user could not write it as {to}"
+                "{relative} stays {from} in the cluster, since the user of a task could not write it as {to}"
             ));
             return present;
         }
-        (_, Some(true)) if task_user(spec) != Some(0) => {}
-        // A task of root may change its user, or share the directory with another one.
-        _ => one.field.warn(format!("{relative} becomes {to} in the cluster, as it is here")),
+        // A task of root may change its user.
+        if task_user(spec) == Some(0) || spec.container.as_ref().and_then(|own| can_write(own, meant)) != Some(true) {
+            one.field.warn(format!("{relative} becomes {to} in the cluster, as it is here"));
+        }
+        meant
     }
-    meant
 }
 
-/// Whether the user of a service's tasks can write a directory; `None` unless the service has that user's number.
-fn can_write(spec: &v1::ServiceSpec, Access(owner, group, mode): Access) -> Option<bool> {
-    let user = task_user(spec)?;
-    let container = spec.container.as_ref()?;
+/// Whether the user of a container can write a directory; `None` unless it is given as a number.
+fn can_write(container: &v1::ContainerOptions, Access(owner, group, mode): Access) -> Option<bool> {
+    let user = user_of(container)?;
     let is_group = |own: &str| own.parse() == Ok(group);
     let is_first_group = match container.user.split_once(':') {
         Some((_, own)) => is_group(own),
@@ -302,7 +307,11 @@ fn can_write(spec: &v1::ServiceSpec, Access(owner, group, mode): Access) -> Opti
 
 /// Returns the user of a service's tasks, if it is given as a number.
 fn task_user(spec: &v1::ServiceSpec) -> Option<u32> {
-    spec.container.as_ref()?.user.split(':').next()?.parse().ok()
+    user_of(spec.container.as_ref()?)
+}
+
+fn user_of(container: &v1::ContainerOptions) -> Option<u32> {
+    container.user.split(':').next()?.parse().ok()
 }
 
 /// Returns the other archives that an `apply` may have made of the same files.

@@ -50,9 +50,10 @@ def test_a_volume_that_only_a_reader_has_had_is_named(project: Project) -> None:
     expect(project.apply(), "gets none of the files in data", "volume import")
 
 
-def test_a_checkout_does_not_lock_the_task_out_of_its_data(project: Project) -> None:
+@pytest.mark.parametrize("others", [{}, {"cron": service("./data:/data")}], ids=["alone", "next to root"])
+def test_a_checkout_does_not_lock_the_task_out_of_its_data(project: Project, others: dict[str, dict[str, object]]) -> None:
     run("chown", "-R", "472", project.directory / "data")
-    project.write({"db": service("./data:/data", user="472")})
+    project.write({"db": service("./data:/data", user="472"), **others})
     project.apply()
     run("chown", "-R", "100471:100471", project.directory / "data")
     (project.directory / "data").chmod(0o775)
