@@ -66,6 +66,8 @@ const MEASURED_BACKUPS: usize = 3;
 const READ_BACK_BYTES: u64 = 512 << 20;
 /// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
 const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
+/// Parts of the errors of S3 about a bucket or an object that does not exist.
+const ABSENT_IN_S3: [&str; 3] = ["not exist", "not found", "nosuch"];
 /// A command that uploads only a shared lock. A store may answer reads while it fails uploads.
 const WRITE_PROBE: &[&str] = &["cat", "config"];
 
@@ -104,6 +106,14 @@ pub(crate) fn check_version(output: &str) -> Result<(), String> {
         )),
         _ => Ok(()),
     }
+}
+
+/// Whether an error says that a store does not exist. restic 0.14 asks "Is there a repository" after any error about the file
+/// `config`. In S3, its `init` then overwrites that file, which makes all backups unreadable.
+fn is_absent(store: &str, text: &str) -> bool {
+    let reason = text.replace(store, "").to_lowercase();
+    ABSENT.iter().any(|part| text.contains(part))
+        && (!store.starts_with("s3:") || ABSENT_IN_S3.iter().any(|part| reason.contains(part)))
 }
 
 /// Whether an error of `restic stats` names a directory or data that the index lacks.
@@ -219,16 +229,15 @@ impl<'a> Restic<'a> {
             listed = self.run_locking(&arguments, LIST_TIMEOUT) => listed,
             Err(error) = self.probe() => Err(error),
         };
-        let is_absent = |error: &Error| ABSENT.iter().any(|text| error.text.contains(text));
         match listed {
-            Err(error) if may_create && is_absent(&error) => {
+            Err(error) if may_create && is_absent(self.store(), &error.text) => {
                 self.check_has_no_keys().await?;
                 self.check_is_mounted().await?;
                 // The store has answered, and its creation takes several requests in a row.
                 self.run(&["init"], LIST_TIMEOUT).await?;
                 Ok(Vec::new())
             }
-            Err(error) if self.store().starts_with('/') && is_absent(&error) => {
+            Err(error) if self.store().starts_with('/') && is_absent(self.store(), &error.text) => {
                 self.check_has_no_keys().await?;
                 Err(Error::permanent(format!(
                     "{}; the directory has had backups, so it is not created again; mount it, or copy it from the node that a \
@@ -453,6 +462,23 @@ mod tests {
         assert!(verdict("0.12.1").is_err_and(|text| text.starts_with("restic 0.12.1 is older than 0.14")));
         for version in ["0.14.0", "0.18.1-dev", "1.0.0", "unknown"] {
             assert_eq!(verdict(version), Ok(()), "{version}");
+        }
+    }
+
+    #[test]
+    fn a_bucket_that_refuses_reads_is_not_taken_for_a_new_one() {
+        let store = "s3:https://s3.example.org/nosuch";
+        for (reason, expected) in [
+            ("The specified key does not exist.", true),
+            ("The specified bucket does not exist", true),
+            ("Bucket not found: backups", true),
+            ("Access Denied.", false),
+            ("503 Service Unavailable", false),
+            ("dial tcp: lookup s3.example.org: no such host", false),
+        ] {
+            let text =
+                format!("unable to open config file: Stat: {reason} Is there a repository at this location? {store}");
+            assert_eq!(is_absent(store, &text), expected, "{reason}");
         }
     }
 
