@@ -8,7 +8,7 @@ use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TaskDetail, TerminalSize};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
@@ -45,14 +45,20 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     let raw = args.tty.then(RawTerminal::enter).transpose()?;
     // Has an element for each message with input that the worker has not acknowledged.
     let (window, unacked) = mpsc::channel(EXEC_INPUT_WINDOW);
+    let (unreadable, input_error) = oneshot::channel();
     if args.interactive {
         let inputs = inputs.clone();
         // Not a task of the runtime: the program does not wait for a read that never ends.
-        std::thread::spawn(move || send_input(stdin(), &inputs, &window));
+        std::thread::spawn(move || send_input(stdin(), &inputs, &window).map_err(|error| unreadable.send(error)));
     } else {
         inputs.try_send(message(Input::End(EndOfInput {}))).expect("there is room");
     }
-    let code = print_output(outputs, &inputs, unacked, args.tty).await;
+    let code = tokio::select! {
+        code = print_output(outputs, &inputs, unacked, args.tty) => code,
+        Ok(error) = input_error => {
+            Err(Failure::failed(format!("the standard input cannot be read, so the command was stopped: {error}")))
+        }
+    };
     drop(raw);
     match code? {
         0 => Ok(()),
@@ -70,19 +76,20 @@ fn message(input: Input) -> ExecInput {
     ExecInput { input: Some(input) }
 }
 
-fn send_input(mut source: impl Read, inputs: &Inputs, window: &mpsc::Sender<()>) {
+/// Sends no end after an error, since the command would take a part of its input for the whole.
+fn send_input(mut source: impl Read, inputs: &Inputs, window: &mpsc::Sender<()>) -> io::Result<()> {
     let mut buffer = vec![0; MAX_INPUT_BYTES];
     while window.blocking_send(()).is_ok() {
-        let read = source.read(&mut buffer);
-        let input = match read {
-            Ok(0) | Err(_) => Input::End(EndOfInput {}),
-            Ok(bytes) => Input::Data(buffer[..bytes].to_vec().into()),
+        let input = match source.read(&mut buffer)? {
+            0 => Input::End(EndOfInput {}),
+            bytes => Input::Data(buffer[..bytes].to_vec().into()),
         };
         let is_end = matches!(input, Input::End(_));
         if inputs.blocking_send(message(input)).is_err() || is_end {
-            return;
+            break;
         }
     }
+    Ok(())
 }
 
 /// Prints the output until the command has ended, and returns its exit code.

@@ -36,7 +36,8 @@ impl From<LogChunk> for Piece {
 #[derive(Debug)]
 pub struct Pipe {
     queue: mpsc::Sender<Piece>,
-    writer: JoinHandle<std::io::Result<()>>,
+    /// `None` once its error has been returned.
+    writer: Option<JoinHandle<std::io::Result<()>>>,
 }
 
 impl Pipe {
@@ -48,7 +49,7 @@ impl Pipe {
             }
             Ok(())
         });
-        Self { queue, writer }
+        Self { queue, writer: Some(writer) }
     }
 
     /// Queues a piece; waits while the queue is full.
@@ -60,17 +61,20 @@ impl Pipe {
             return Ok(());
         }
         // The thread only ends before the queue is closed if a write has failed.
-        written((&mut self.writer).await)
+        written(&mut self.writer).await
     }
 
     /// Waits until everything is written.
-    pub async fn finish(self) -> Result<(), Failure> {
+    pub async fn finish(mut self) -> Result<(), Failure> {
         drop(self.queue);
-        written(self.writer.await)
+        written(&mut self.writer).await
     }
 }
 
-fn written(outcome: Result<std::io::Result<()>, tokio::task::JoinError>) -> Result<(), Failure> {
+async fn written(writer: &mut Option<JoinHandle<std::io::Result<()>>>) -> Result<(), Failure> {
+    let Some(thread) = writer else { return Ok(()) };
+    let outcome = thread.await;
+    *writer = None;
     Ok(outcome.map_err(std::io::Error::other)??)
 }
 

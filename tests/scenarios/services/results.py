@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, Cluster, docker_cluster
-from support.programs import environment_with, expect
+from support.programs import attempt, environment_with, expect
 from support.projects import Project, service
 from support.waiting import wait_until
 
@@ -134,3 +134,11 @@ def test_a_copy_of_the_current_directory_leaves_the_owner_of_the_target(cluster:
     (directory / "rows").write_text("rows")
     cluster.goatctl("cp", directory / "inner/..", "db.1:/data")
     assert cluster.goatctl("exec", "db.1", "--", "sh", "-c", "stat -c '%u %a' /data; cat /data/rows") == "999 750\nrows"
+
+
+@pytest.mark.parametrize(("redirection", "problem"), [("</", "Is a directory"), (">/dev/full", "No space left")], ids=["input", "output"])
+def test_a_command_fails_with_its_input_or_its_output(cluster: Cluster, redirection: str, problem: str) -> None:
+    cluster.create_container_service("db", ":")
+    command = cluster.command("exec", "-i", "db.1", "--", "sh", "-c", "cat; head -c 20000000 /dev/zero")
+    ended = attempt("sh", "-c", f'"$@" {redirection}', "sh", *command, env=cluster.environment)
+    assert (ended.returncode, problem in ended.stderr) == (1, True), ended.stderr
