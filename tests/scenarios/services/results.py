@@ -142,3 +142,23 @@ def test_a_command_fails_with_its_input_or_its_output(cluster: Cluster, redirect
     command = cluster.command("exec", "-i", "db.1", "--", "sh", "-c", "cat; head -c 20000000 /dev/zero")
     ended = attempt("sh", "-c", f'"$@" {redirection}', "sh", *command, env=cluster.environment)
     assert (ended.returncode, problem in ended.stderr) == (1, True), ended.stderr
+
+
+def test_a_copy_fails_if_its_task_has_ended_meanwhile(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--on-disconnect", "keep")
+    with (directory / "rows").open("wb") as rows:
+        rows.truncate(LARGE_BYTES)
+    with cluster.in_background("cp", directory / "rows", "db.1:/rows", log=directory / "log") as copy:
+        freeze_during_copy(copy, LARGE_BYTES + (16 << 20))
+        (task,) = cluster.running("db")
+        cluster.docker(task["node"], f"/containers/{task['container_id']}/kill", "-X", "POST")
+        copy.send_signal(signal.SIGCONT)
+        assert copy.wait() == 1
+    expect((directory / "log").read_text(), "the task has ended during the copy")
+
+
+def test_a_copy_from_a_sealed_task_says_why_it_fails(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":")
+    (task,) = cluster.running("db")
+    cluster.goatctl("service", "restart", "db", "--monitor", "0")
+    expect(cluster.refusal("cp", f"{task['id']}:/bin/busybox", directory), "the task has ended", "volume export")

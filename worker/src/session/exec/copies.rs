@@ -27,6 +27,10 @@ const PART_BYTES: usize = 256 << 10;
 /// This many times the held bytes stay free, for the tasks and for the extracted files.
 const FREE_FACTOR: u64 = 3;
 
+/// Docker mounts all files of a container for a copy, and the agent has deleted its permit and its secrets.
+const ENDED: &str = "the task has ended, and Docker can open its container only with the policy keep; \
+                     `goatctl volume export` copies its volumes";
+
 type Parts = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A file without a name.
@@ -69,7 +73,8 @@ impl Held {
 }
 
 /// Reads an archive to its end, or as far as `dir` has room. Returns all of its parts.
-async fn hold(mut parts: Parts, dir: PathBuf) -> Result<Parts, Error> {
+/// `is_upload`: a client that was interrupted may have sent only a part.
+async fn hold(mut parts: Parts, dir: PathBuf, is_upload: bool) -> Result<Parts, Error> {
     let Ok(held) = Held::new(&dir).map(Arc::new) else { return Ok(parts) };
     let mut length = 0;
     while let Some(part) = parts.try_next().await? {
@@ -81,16 +86,33 @@ async fn hold(mut parts: Parts, dir: PathBuf) -> Result<Parts, Error> {
         length += part.len() as u64;
     }
     let reader = held.clone();
-    if spawn_blocking(move || reader.is_cut(length)).await.map_err(failed)?.map_err(failed)? {
+    if is_upload && spawn_blocking(move || reader.is_cut(length)).await.map_err(failed)?.map_err(failed)? {
         return Err(Error::agent("the archive ends within a file, so nothing was copied; repeat the copy"));
     }
     Ok(held.read(length))
 }
 
+async fn is_running(meta: &TaskMeta, runtime: &dyn Runtime) -> Result<bool, Error> {
+    Ok(runtime.inspect(meta).await?.is_some_and(|task| task.is_running()))
+}
+
 /// Returns the archive of a task's files for a reader that may be slow.
-pub(super) fn download(archive: LogStream, dir: PathBuf) -> LogStream {
-    let parts = hold(archive.map_ok(|chunk| chunk.data).boxed(), dir).try_flatten_stream();
-    parts.map_ok(|data| LogChunk { is_stderr: false, data }).boxed()
+pub(super) async fn download(
+    (meta, runtime): (TaskMeta, Arc<dyn Runtime>),
+    path: &str,
+    dir: PathBuf,
+) -> Result<LogStream, Error> {
+    let mut parts = runtime.copy_from(&meta, path).await?.map_ok(|chunk| chunk.data).boxed();
+    let first = match parts.try_next().await {
+        Err(error) if !is_running(&meta, &*runtime).await? => return Err(Error::agent(format!("{error}; {ENDED}"))),
+        first => first?,
+    };
+    Ok(hold_after(first, parts, dir).map_ok(|data| LogChunk { is_stderr: false, data }).boxed())
+}
+
+/// The first part is not held, since goatctl asks for an archive also to see only whether a path is a link.
+fn hold_after(first: Option<Bytes>, rest: Parts, dir: PathBuf) -> Parts {
+    stream::iter(first.map(Ok)).chain(hold(rest, dir, false).try_flatten_stream()).boxed()
 }
 
 /// Receives an archive, and then extracts it at `target`. The extraction goes on if the user disconnects.
@@ -101,7 +123,8 @@ pub(super) async fn upload(
     target: String,
     tasks: TaskSet,
 ) -> Result<(), Error> {
-    let parts = hold(ReaderStream::with_capacity(archive, PART_BYTES).map_err(failed).boxed(), dir).await?;
+    let was_running = is_running(&meta, &*runtime).await?;
+    let parts = hold(ReaderStream::with_capacity(archive, PART_BYTES).map_err(failed).boxed(), dir, true).await?;
     let (sender, result) = oneshot::channel();
     tasks.spawn("copy", async move {
         let (input, archive) = tokio::io::duplex(PART_BYTES);
@@ -109,7 +132,13 @@ pub(super) async fn upload(
             Err(error) = pass_on(parts, input) => Err(error),
             extracted = runtime.copy_to(&meta, &target, archive) => extracted,
         };
-        let _ = sender.send(extracted);
+        // A move or a restore may have left the task's volume behind.
+        let _ = sender.send(match is_running(&meta, &*runtime).await {
+            Ok(false) if was_running => Err(Error::agent(
+                "the task has ended during the copy, so the next one may lack the files; repeat the copy",
+            )),
+            runs => extracted.and(runs.map(drop)),
+        });
     });
     result.await.map_err(|_| Error::agent("the agent has stopped during the copy; repeat it"))?
 }
@@ -139,7 +168,7 @@ mod tests {
 
     async fn passed(data: &[u8], dir: PathBuf) -> Result<Vec<u8>, Error> {
         let parts: Vec<_> = data.chunks(70_001).map(|part| Ok(Bytes::copy_from_slice(part))).collect();
-        hold(stream::iter(parts).boxed(), dir).await?.map_ok(Vec::from).try_concat().await
+        hold(stream::iter(parts).boxed(), dir, true).await?.map_ok(Vec::from).try_concat().await
     }
 
     #[tokio::test]
@@ -151,14 +180,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn docker_has_finished_before_the_reader_gets_its_first_part() {
+    async fn docker_has_finished_before_the_reader_gets_its_second_part() {
         let dir = tempfile::tempdir().expect("a directory");
         let (docker, received) = futures::channel::mpsc::unbounded();
         for part in archive().chunks(70_001) {
-            docker.unbounded_send(Ok(LogChunk { is_stderr: false, data: Bytes::copy_from_slice(part) })).expect("open");
+            docker.unbounded_send(Ok(Bytes::copy_from_slice(part))).expect("open");
         }
         docker.close_channel();
-        let mut output = download(received.boxed(), dir.path().into());
+        let mut output = hold_after(Some(Bytes::from("first")), received.boxed(), dir.path().into());
+        output.try_next().await.expect("it is read").expect("a part");
+        assert_ne!(docker.len(), 0);
         output.try_next().await.expect("it is read").expect("a part");
         assert_eq!(docker.len(), 0);
     }

@@ -40,9 +40,8 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
     let of_store = |error: std::io::Error| Error::agent(error.to_string());
     let output = match operation {
         WorkerOperation::CopyFrom(request) => {
-            let (meta, runtime) = task?;
-            let archive = runtime.copy_from(&meta, &request.path).await.map_err(|error| error.to_string())?;
-            copies::download(archive, deps.node.identity.root().into())
+            let archive = copies::download(task?, &request.path, deps.node.identity.root().into()).await;
+            archive.map_err(|error| error.to_string())?
         }
         WorkerOperation::CopyTo(request) => {
             let dir = deps.node.identity.root().into();
