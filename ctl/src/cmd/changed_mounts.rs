@@ -128,7 +128,7 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
 }
 
 /// A tmpfs with options is no mount of a spec, and covers the one at its target.
-fn with_every_tmpfs(spec: &ServiceSpec) -> ServiceSpec {
+pub(super) fn with_every_tmpfs(spec: &ServiceSpec) -> ServiceSpec {
     let mut whole = spec.clone();
     for target in spec.container.tmpfs_options.keys() {
         whole.mounts.retain(|mount| Path::new(&mount.target) != Path::new(target));

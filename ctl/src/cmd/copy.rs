@@ -1,27 +1,24 @@
 //! `cp`: copies files from or into the container of a task, as a tar archive that is kept in a temporary file.
 
+mod task_paths;
+
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
 use bytes::Bytes;
 use futures::stream;
-use goat_compose_file::clean_path;
-use goat_core::model::Driver;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
 use rustix::io::Errno;
 
-use super::exec::find_task;
 use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
 use crate::command_context::CommandContext;
 use crate::exit::Exit;
 use crate::exit::{Failure, print_stderr};
-use crate::rows::spec_of;
+use task_paths::{check_is_reachable, follow_link};
 
 /// The length of the zeros that end a tar archive.
 const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
-/// The tmpfs that each container has.
-const SHARED_MEMORY: &str = "/dev/shm";
 
 /// Begins the name of what is still being written. Ctrl-C leaves it behind, so it must not be hidden.
 pub(super) const PARTIAL: &str = "goatctl-partial-";
@@ -45,28 +42,6 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("{}: {error}", path.display()))
 }
 
-/// Refuses a path in the memory of a container. Docker would copy the directory that this mount hides, without an error.
-async fn check_is_reachable(client: &Client, task: &str, path: &str) -> Result<(), Failure> {
-    let spec = find_task(client, task).await?.spec.and_then(|spec| spec_of(Some(&spec)).ok());
-    let Some(spec) = spec.filter(|spec| spec.driver == Driver::Docker) else { return Ok(()) };
-    let path = clean_path(&Path::new("/").join(path));
-    // Each mount with whether it is a tmpfs. Of two at one target, the later one counts.
-    let mut mounts = vec![(SHARED_MEMORY, true)];
-    mounts.extend(spec.mounts.iter().map(|mount| (mount.target.as_str(), mount.tmpfs.is_some())));
-    mounts.extend(spec.files.iter().map(|file| (file.target.as_str(), false)));
-    let nearest = mounts.iter().filter(|(target, _)| path.starts_with(target)).max_by_key(|(target, _)| target.len());
-    if let Some((target, true)) = nearest {
-        return Err(Failure::failed(format!(
-            "{path:?} is in the tmpfs at {target:?}, which Docker cannot copy from or into"
-        ))
-        .with_hint(format!("pipe the files through `goatctl exec -i {task} tar ...`, or use another directory")));
-    }
-    for (target, _) in mounts.iter().filter(|(target, is_tmpfs)| *is_tmpfs && Path::new(target).starts_with(&path)) {
-        print_stderr(&format!("note: no files are copied from or into the tmpfs at {target:?}"));
-    }
-    Ok(())
-}
-
 async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<(), Failure> {
     check_is_reachable(client, task, path).await?;
     let name =
@@ -75,11 +50,16 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     // The node decides what the archive contains, so only the requested name leaves this directory.
     let staging = tempfile::TempDir::with_prefix_in(PARTIAL, to.parent().unwrap_or(to)).map_err(failed(to))?;
     let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
-    let request = CopyFromRequest { task: task.into(), path: path.trim_end_matches("/.").into() };
+    // With a final slash, Docker follows a link.
+    let source = path.strip_suffix("/.").map_or_else(|| path.to_owned(), |dir| format!("{dir}/"));
+    let request = CopyFromRequest { task: task.into(), path: source };
     let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
     client.download(request, TaskOperationsClient::copy_from, store).await?;
     archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
     let unpacked = staging.path().join(name);
+    if let Ok(target) = unpacked.read_link() {
+        print_stderr(&format!("warning: {path:?} is a link, and only that is copied; its files are at {target:?}"));
+    }
     // A single file does not wait for all that other programs have written to the disk.
     if unpacked.symlink_metadata().is_ok_and(|it| it.is_file())
         && let Ok(file) = File::open(&unpacked)
@@ -147,6 +127,9 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
     check_is_reachable(client, task, path).await?;
     // Extracting nothing shows whether the path is a directory.
     let probe = extract(client, task, path, io::repeat(0).take(EMPTY_ARCHIVE_BYTES)).await;
+    // A file in place of a link into a volume would end with the task.
+    let linked = if probe.is_err() { follow_link(client, task, path).await? } else { None };
+    let path = linked.as_deref().unwrap_or(path);
     let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
         // With an empty name, only the contents of `.` are packed, and the task's directory keeps its owner and its mode.
         (Ok(()), _) => (path, Path::new(from.file_name().unwrap_or_default())),

@@ -162,3 +162,28 @@ def test_a_copy_from_a_sealed_task_says_why_it_fails(cluster: Cluster, directory
     (task,) = cluster.running("db")
     cluster.goatctl("service", "restart", "db", "--monitor", "0")
     expect(cluster.refusal("cp", f"{task['id']}:/bin/busybox", directory), "the task has ended", "volume export")
+
+
+def create_with_links(cluster: Cluster, directory: Path, **keys: object) -> None:
+    """Deploys `shop-app`, in which /config and /storage are links into its volume, and /var/run is one to /run."""
+    project = Project(cluster, directory, "shop")
+    project.write({"app": service("data:/data", **keys)}, volumes={"data": {}})
+    project.apply()
+    project.inside("app", "mkdir -p /var /data/storage; ln -s ../run /var/run; ln -s data/config /data/storage /; echo old >/data/config")
+
+
+def test_a_copy_follows_links_into_a_volume(cluster: Cluster, directory: Path) -> None:
+    create_with_links(cluster, directory)
+    (directory / "new").write_text("new")
+    for path in ("/config", "/storage"):
+        cluster.goatctl("cp", directory / "new", f"shop-app.1:{path}")
+    assert (cluster.files("shop_data") / "config").read_text() == "new"
+    cluster.goatctl("cp", "shop-app.1:/storage/.", directory / "saved")
+    assert (directory / "saved/new").read_text() == "new"
+    expect(cluster.attempt("cp", "shop-app.1:/storage", directory / "link").stderr, 'its files are at "/data/storage"')
+
+
+@pytest.mark.parametrize(("tmpfs", "path"), [("/run:exec", "/run/f"), ("/run", "/var/run/f")], ids=["options", "link"])
+def test_a_copy_finds_every_tmpfs(cluster: Cluster, directory: Path, tmpfs: str, path: str) -> None:
+    create_with_links(cluster, directory, tmpfs=[tmpfs])
+    expect(cluster.refusal("cp", directory / "compose.yaml", f"shop-app.1:{path}"), 'in the tmpfs at "/run"')
