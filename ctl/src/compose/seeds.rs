@@ -197,9 +197,12 @@ impl<'a> Seeds<'a> {
         if to.takes_files {
             self.warn_about_ignored_directory(one, to.volume);
         } else if self.target.data.contains(to.volume) && archive::has_files(path, Some(self.ignored)) {
-            field.warn(format!(
-                "the files in {relative} are not sent, since the cluster has its own data there; use `goatctl cp`"
-            ));
+            let reason = if self.target.uncreated.contains(to.volume) {
+                "it had none when the stack was first applied"
+            } else {
+                "the cluster has its own data there"
+            };
+            field.warn(format!("the files in {relative} are not sent, since {reason}; use `goatctl cp`"));
         }
     }
 
