@@ -234,7 +234,8 @@ def test_a_rename_that_fits_nowhere_removes_nothing(cluster: Cluster, project: P
 
 
 @pytest.mark.requires("restic")
-def test_a_failed_update_leaves_the_earlier_dump_command(cluster: Cluster, project: Project) -> None:
+@pytest.mark.parametrize("action", ["rollback", "pause"])
+def test_a_failed_update_leaves_the_earlier_dump_command(cluster: Cluster, project: Project, action: str) -> None:
     def write(definition: dict[str, object], dump: str) -> None:
         backup = {"store": str(project.directory / "store"), "password_secret": project.name, "dump": dump}
         project.write({"db": definition}, volumes={"data": {"x-goat": {"backup": backup}}})
@@ -242,8 +243,10 @@ def test_a_failed_update_leaves_the_earlier_dump_command(cluster: Cluster, proje
     cluster.goatctl("secret", "create", project.name, "-", stdin=PASSWORD)
     write(service("data:/data"), "echo rows")
     project.apply()
-    deploy = {"update_config": {"failure_action": "rollback", "monitor": "30s"}, "rollback_config": {"monitor": "0s"}}
-    write(service("data:/data", script="exit 1", deploy=deploy), "newer-dump")
+    deploy = {"update_config": {"failure_action": action, "monitor": "30s"}, "rollback_config": {"monitor": "0s"}}
+    # A missing image pauses the update while the earlier task runs.
+    image = {"image": "shell:typo", "pull_policy": "never"} if action == "pause" else {}
+    write(service("data:/data", script="exit 1", deploy=deploy, **image), "newer-dump")
     project.refusal()
     wait_until("the earlier revision runs", lambda: project.inside("db", "echo runs"))
     cluster.goatctl("volume", "backup", f"{project.name}_data")

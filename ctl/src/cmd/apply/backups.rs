@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use goat_core::model::backup::{BackupSettings, place_of};
 use goat_core::model::volume::local_mounts;
-use goat_core::model::{FileKind, Mode, ServiceSpec};
+use goat_core::model::{FileKind, Mode, ServiceSpec, TaskState, UpdateState};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1;
 
@@ -20,6 +20,7 @@ use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
 use crate::compose::plan::{PlannedService, current_spec};
 use crate::exit::{Failure, print_stderr};
+use crate::rows::name_of;
 
 #[derive(Debug, Default)]
 pub struct BackupChanges {
@@ -183,7 +184,19 @@ impl BackupChanges {
     }
 }
 
-/// Stores a volume's earlier commands if these servers have kept their specs, or have been rolled back to them.
+/// Whether a failure has paused the update of a service, and all of its running tasks have an earlier spec.
+async fn is_paused_before_update(client: &Client, name: &str) -> Result<bool, Failure> {
+    let services = client.list_services(None).await?.services;
+    let has_failed = |it: &v1::Revision| it.state() == Some(UpdateState::Paused) && !it.error.is_empty();
+    let paused = services.iter().find(|it| name_of(it) == name && it.revision.as_ref().is_some_and(has_failed));
+    let Some(service) = paused else { return Ok(false) };
+    let mut tasks =
+        client.list_tasks(v1::ListTasksRequest { service: service.id.clone(), ..Default::default() }).await?.tasks;
+    tasks.retain(|task| task.state() == Some(TaskState::Running));
+    Ok(!tasks.is_empty() && tasks.iter().all(|task| task.spec_version != service.spec_version))
+}
+
+/// Stores a volume's earlier commands if these servers still run with their specs, or have been rolled back to them.
 async fn set_if_unchanged(
     context: &CommandContext,
     servers: &[&ServiceSpec],
@@ -192,13 +205,17 @@ async fn set_if_unchanged(
 ) -> Result<(), Failure> {
     let Some(first) = servers.first() else { return Ok(()) };
     let now = current_services(context).await?;
-    if servers.iter().all(|old| current_spec(&now, &old.name) == Some(*old)) {
-        backup::set(&context.client, volume, Some(settings), false).await?;
-        print_stderr(&format!(
-            "note: the backups of {volume} keep their earlier method and commands, since {} was not updated",
-            first.name
-        ));
+    for old in servers {
+        if current_spec(&now, &old.name) != Some(*old) && !is_paused_before_update(&context.client, &old.name).await? {
+            return Ok(());
+        }
     }
+    backup::set(&context.client, volume, Some(settings), false).await?;
+    print_stderr(&format!(
+        "note: the backups of {volume} keep their earlier method and commands, since {} was not updated; repeat `apply` after \
+         its update",
+        first.name
+    ));
     Ok(())
 }
 
