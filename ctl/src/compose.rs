@@ -89,6 +89,8 @@ pub struct Target {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DependencyCondition {
     Created,
+    /// It has had a container, whose image has filled its new volumes.
+    HasContainer,
     /// Its tasks are running, and healthy if they have a health check.
     Running,
     Completed,

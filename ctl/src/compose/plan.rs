@@ -38,7 +38,7 @@ pub struct PlannedService {
     dependencies: BTreeMap<String, DependencyCondition>,
     /// The services that the managers let complete first.
     pub after: Vec<String>,
-    /// The services whose containers must exist first, since their images fill its new volumes.
+    /// The changed services whose containers must exist first, since their images fill its new volumes.
     pub fillers: Vec<String>,
 }
 

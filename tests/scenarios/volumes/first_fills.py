@@ -76,6 +76,28 @@ def test_a_new_volume_gets_the_files_of_the_dependency(project: Project, has_fai
     assert project.inside("nginx", f"cat {page}") == "php"
 
 
+def test_a_repeated_apply_lets_no_reader_fill_a_volume(project: Project) -> None:
+    page = project.directory / "www/index"
+    project.put("www/index", "nginx")
+    project.cluster.add_image("nginx:1", [page.parent])
+    php = service(f"www:{page.parent}", image="late:1", pull_policy="never")
+    nginx = service(f"www:{page.parent}:ro", image="nginx:1", depends_on=["cache"])
+    project.write({"php": php, "cache": service(depends_on=["php"]), "nginx": nginx}, volumes={"www": {}})
+    for _ in range(2):
+        expect(project.refusal("--wait-timeout", "3s"), "not applied, since they depend on these services: shop-nginx")
+    project.put("www/index", "php")
+    project.cluster.add_image("late:1", [page.parent])
+    project.apply()
+    assert project.inside("nginx", f"cat {page}") == "php"
+
+
+def test_a_reader_that_could_not_follow_its_filler_gets_a_warning(project: Project) -> None:
+    project.cluster.create_container_service("certbot", ":", "--mount", "certs:/certs")
+    nginx = service("www:/www:ro", "certs:/certs:ro", depends_on=["php"])
+    project.write({"php": service("www:/www"), "nginx": nginx}, volumes={"www": {}, "certs": {"name": "certs"}})
+    expect(project.apply("--dry-run"), "the image of shop-nginx may fill it", "nocopy")
+
+
 def test_the_check_of_a_filler_may_lead_through_its_reader(project: Project) -> None:
     page = project.directory / "www/index"
     for name in ("php", "nginx"):

@@ -1,23 +1,60 @@
 //! Lets a new volume get the files of the right image. Docker fills it from the first container that mounts it.
 
+use std::collections::BTreeSet;
+
 use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 use goat_core::service_restore::CurrentService;
 
-use crate::compose::plan::{Effect, PlannedService, split_by_dependencies};
+use crate::compose::DependencyCondition;
+use crate::compose::plan::{Effect, PlannedService, current_spec, split_by_dependencies};
+use crate::exit::print_stderr;
 
-/// Lets a new service wait for the changed ones in its `depends_on` whose volume it reads, as a web server reads the files of its application.
+/// Lets a new service wait for those of its dependencies whose volume it reads, as a web server reads the files of its application.
 pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService]) {
-    // After a failed first `apply`, the writer exists, and has filled nothing yet.
-    let changed: Vec<ServiceSpec> = planned.iter().filter_map(|it| it.new_spec().cloned()).collect();
-    for service in planned.iter_mut().filter(|it| it.effect == Effect::Created) {
-        let Some(reader) = service.new_spec() else { continue };
-        let is_unawaited = |name: &String| {
-            service.dependencies().any(|own| own == name) && service.conditions().all(|(own, _)| own != name)
-        };
-        let fillers = changed.iter().filter(|other| is_unawaited(&other.name) && fills_for(other, reader, current));
-        service.fillers = fillers.map(|filler| filler.name.clone()).collect();
+    for at in 0..planned.len() {
+        for filler in fillers_of(&planned[at], planned, current) {
+            if planned.iter().any(|it| it.name == filler && it.change.is_some()) {
+                planned[at].fillers.push(filler);
+            } else {
+                planned[at].depend_on(&filler, DependencyCondition::HasContainer);
+            }
+        }
     }
+}
+
+fn fillers_of(service: &PlannedService, planned: &[PlannedService], current: &[CurrentService]) -> Vec<String> {
+    let Some(reader) = service.new_spec().filter(|_| service.effect == Effect::Created) else { return Vec::new() };
+    let dependencies = all_dependencies(service, planned);
+    let is_unawaited = |name: &String| dependencies.contains(name) && service.conditions().all(|(own, _)| own != name);
+    let mut fillers = Vec::new();
+    for other in planned.iter().filter(|other| is_unawaited(&other.name) && other.effect != Effect::Removed) {
+        // After a failed first `apply`, the writer exists, and has filled nothing yet.
+        let Some(writer) = other.new_spec().or_else(|| current_spec(current, &other.name)) else { continue };
+        let Some(volume) = filled_volume(writer, reader) else { continue };
+        if other.change.is_none() || can_follow(reader, writer, current) {
+            fillers.push(other.name.clone());
+        } else {
+            print_stderr(&format!(
+                "warning: if the volume {volume} is new, the image of {0} may fill it before that of {1}; add `nocopy` to the mount of {0}",
+                reader.name, writer.name
+            ));
+        }
+    }
+    fillers
+}
+
+/// Returns the names of the services on which one depends, also through others.
+fn all_dependencies<'a>(service: &'a PlannedService, planned: &'a [PlannedService]) -> BTreeSet<&'a String> {
+    let mut found = BTreeSet::new();
+    let mut next: Vec<_> = service.dependencies().collect();
+    while let Some(name) = next.pop() {
+        if found.insert(name) {
+            next.extend(planned.iter().filter(|it| it.name == *name).flat_map(PlannedService::dependencies));
+        }
+    }
+    found.remove(&service.name);
+    found
 }
 
 /// Splits changes into the first ones, and those that must wait for a container of these.
@@ -27,21 +64,23 @@ pub(super) fn split(changes: Vec<PlannedService>) -> (Vec<PlannedService>, Vec<P
     split_by_dependencies(changes, &readers)
 }
 
-fn fills_for(writer: &ServiceSpec, reader: &ServiceSpec, current: &[CurrentService]) -> bool {
-    // A writer that starts alone chooses the node, and the reader must be able to follow it there.
-    let others = || current.iter().filter(|now| now.spec.name != writer.name);
-    let is_in_use = |name: &str| others().flat_map(|now| &now.spec.mounts).any(|mount| mount.source == name);
-    if reader.placement.constraints != writer.placement.constraints
-        || local_mounts(reader).any(|it| is_in_use(&it.source))
-    {
-        return false;
-    }
-    // The volumes of the project's directories get their files from `apply`.
+/// Whether the reader can run on the node that the writer chooses if it starts alone.
+fn can_follow(reader: &ServiceSpec, writer: &ServiceSpec, current: &[CurrentService]) -> bool {
+    let others = || current.iter().map(|now| &now.spec).filter(|spec| spec.name != writer.name);
+    let is_in_use = |name: &str| others().flat_map(|spec| &spec.mounts).any(|mount| mount.source == name);
+    let is_taken = |number: u16| others().flat_map(|spec| &spec.ports).any(|port| port.host_port == number);
+    reader.placement.constraints == writer.placement.constraints
+        && !local_mounts(reader).any(|it| is_in_use(&it.source))
+        && !reader.ports.iter().any(|port| is_taken(port.host_port))
+}
+
+/// Returns a volume that both images would fill. The volumes of the project's directories get their files from `apply`.
+fn filled_volume<'a>(writer: &ServiceSpec, reader: &'a ServiceSpec) -> Option<&'a String> {
     let gets_image_files = |spec: &ServiceSpec, name: &str, read_only: bool| {
         local_mounts(spec).any(|mount| {
             mount.source == name && mount.read_only == read_only && mount.volume.as_ref().is_none_or(|it| !it.no_copy)
         })
     };
-    local_mounts(reader)
-        .any(|it| gets_image_files(reader, &it.source, true) && gets_image_files(writer, &it.source, false))
+    let mut names = local_mounts(reader).map(|mount| &mount.source);
+    names.find(|name| gets_image_files(reader, name, true) && gets_image_files(writer, name, false))
 }

@@ -140,7 +140,7 @@ async fn make_changes(
         }
         let is_filler = |service: &&PlannedService| left.iter().any(|reader| reader.fillers.contains(&service.name));
         let fillers: Vec<_> = first.iter().filter(is_filler).collect();
-        let outcome = wait_for_containers(context, &fillers, planned, index, &args.wait, progress).await;
+        let outcome = wait_for_fillers(context, &fillers, planned, index, &args.wait, progress).await;
         made.changes.extend(first);
         made.left = left;
         match outcome {
@@ -156,8 +156,8 @@ async fn make_changes(
     Ok(Some(made))
 }
 
-/// Waits until each service has a container. It need not be healthy, since its check may lead through a service that waits.
-async fn wait_for_containers(
+/// Waits for the steps of changed services, and then for their containers.
+async fn wait_for_fillers(
     context: &CommandContext,
     services: &[&PlannedService],
     planned: &[PlannedService],
@@ -168,15 +168,30 @@ async fn wait_for_containers(
     if services.is_empty() {
         return Ok(WaitOutcome::Reached);
     }
-    let mut outcome =
-        wait_for_conditions(context, &steps_of(services.iter().copied(), planned), flags, progress).await?;
-    for convergence in convergence_waits(context, services, Some(index), flags).await?.1 {
-        if outcome == WaitOutcome::Reached {
-            let condition = &mut ContainerWait(convergence);
-            outcome = wait(&context.client, condition, flags.wait.wait_timeout, index, flags.wait.quiet).await?;
+    match wait_for_conditions(context, &steps_of(services.iter().copied(), planned), flags, progress).await? {
+        WaitOutcome::Reached => wait_for_containers(context, services, Some(index), flags).await,
+        WaitOutcome::Detached => Ok(WaitOutcome::Detached),
+    }
+}
+
+/// Waits until each service has a container. It need not be healthy, since its check may lead through a service that waits.
+async fn wait_for_containers(
+    context: &CommandContext,
+    services: &[&PlannedService],
+    changed_at: Option<u64>,
+    flags: &ConvergeFlags,
+) -> Result<WaitOutcome, Failure> {
+    if services.is_empty() {
+        return Ok(WaitOutcome::Reached);
+    }
+    let (index, convergences) = convergence_waits(context, services, changed_at, flags).await?;
+    for mut condition in convergences.into_iter().map(ContainerWait) {
+        let outcome = wait(&context.client, &mut condition, flags.wait.wait_timeout, index, flags.wait.quiet).await?;
+        if outcome == WaitOutcome::Detached {
+            return Ok(outcome);
         }
     }
-    Ok(outcome)
+    Ok(WaitOutcome::Reached)
 }
 
 /// Waits for the steps of changed services, and then for the services.
@@ -318,6 +333,7 @@ async fn unmet_conditions<'a>(
             DependencyCondition::Completed => {
                 CompletionWait::new(&service.id(), &service.name).poll(&context.client, &mut hidden).await?
             }
+            DependencyCondition::HasContainer => ContainerWait(convergence).poll(&context.client, &mut hidden).await?,
             _ => convergence.poll(&context.client, &mut hidden).await?,
         };
         match result {
@@ -346,6 +362,11 @@ async fn wait_for_conditions(
         if outcome? == WaitOutcome::Detached {
             return Ok(WaitOutcome::Detached);
         }
+    }
+    let fillers: Vec<_> = with(DependencyCondition::HasContainer).collect();
+    if wait_for_containers(context, &fillers, None, flags).await? == WaitOutcome::Detached {
+        progress.is_interrupted = true;
+        return Ok(WaitOutcome::Detached);
     }
     wait_for_all(context, &with(DependencyCondition::Running).collect::<Vec<_>>(), None, flags, progress).await
 }
