@@ -98,6 +98,19 @@ def test_a_reader_that_could_not_follow_its_filler_gets_a_warning(project: Proje
     expect(project.apply("--dry-run"), "the image of shop-nginx may fill it", "nocopy")
 
 
+def test_no_task_starts_while_docker_fills_its_volume(project: Project) -> None:
+    count = 5_000
+    for number in range(count):
+        project.put(f"www/{number}", "page")
+    www = project.directory / "www"
+    project.cluster.add_image("large:1", [www])
+    counter = service(f"www:{www}", image="large:1", script=f"ls {www} | wc -l >/counting; mv /counting /count; {IDLE}")
+    keys = ["web", "queue", "cron"]
+    project.write(dict.fromkeys(keys, counter), volumes={"www": {}})
+    project.apply()
+    assert wait_until("all have counted", lambda: [int(project.inside(key, "cat /count")) for key in keys]) == [count] * len(keys)
+
+
 def test_the_check_of_a_filler_may_lead_through_its_reader(project: Project) -> None:
     page = project.directory / "www/index"
     for name in ("php", "nginx"):

@@ -100,6 +100,8 @@ pub struct DockerRuntime {
     program: PathBuf,
     volumes: volumes::VolumeMonitor,
     volume_locks: volume_access::VolumeLocks,
+    /// Held while Docker may fill a volume from an image.
+    fill_locks: volume_access::VolumeLocks,
     disks: Arc<disks::Disks>,
     containerd_root: PathBuf,
     pushed_images: Images,
@@ -133,6 +135,7 @@ impl DockerRuntime {
             program: "/proc/self/exe".into(),
             volumes: volumes::VolumeMonitor::default(),
             volume_locks: volume_access::VolumeLocks::default(),
+            fill_locks: volume_access::VolumeLocks::default(),
             disks: Arc::new(disks::Disks::open(root.join("disks.json"))),
             containerd_root: CONTAINERD_ROOT.into(),
             pushed_images: Images::default(),

@@ -3,6 +3,7 @@
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters as query;
+use goat_core::model::volume::local_mounts;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
@@ -19,14 +20,20 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     let name = container::name(request);
     volumes::check(runtime, request).await?;
     local_networks::check(runtime, request).await?;
+    // Docker fills a volume for its first container. The next ones would find some files, and start before the rest is there.
+    let names = local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
+    let mut fill_locks = runtime.fill_locks.lock_all(&names).await;
     let existing = volume_records::inspect_all(runtime, request).await?;
     runtime.disks.check(request, &existing).await?;
     volume_records::begin_lives(runtime, request, &existing).await;
     if request.is_trial() {
         ports::check_are_free(runtime, request).await?;
     }
-    let has_new_volume = goat_core::model::volume::local_mounts(&request.spec).count() > existing.len();
+    let has_new_volume = names.iter().any(|name| existing.iter().all(|volume| volume.name != *name));
     let owners = volume_owners::read(existing).await?;
+    if !has_new_volume && owners.is_empty() {
+        fill_locks.clear();
+    }
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let created = create_named(runtime, &name, request).await;
@@ -37,6 +44,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             }
         }
         if created.is_ok() {
+            fill_locks.clear();
             resume::check_paths(runtime, request).await?;
             log_server::check(runtime, request).await?;
         }

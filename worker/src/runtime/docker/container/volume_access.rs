@@ -50,6 +50,15 @@ impl VolumeLocks {
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(volume.to_owned()).or_default().clone()
     }
+
+    /// Takes the locks in the order of their names, so that two tasks cannot wait for each other.
+    pub(super) async fn lock_all(&self, volumes: &BTreeSet<String>) -> Vec<tokio::sync::OwnedMutexGuard<()>> {
+        let mut guards = Vec::new();
+        for volume in volumes {
+            guards.push(self.of(volume).lock_owned().await);
+        }
+        guards
+    }
 }
 
 /// A directory in a volume, and all that is needed to open it.
