@@ -8,7 +8,7 @@ use goat_core::model::{
 use goat_core::orchestrator::{Policy, RestartDecision, decide_restart};
 use goat_core::state::command::Action;
 
-use crate::support::{GIB, Leader, WEB, needing, on_node, restarting, roomy, spec};
+use crate::support::{GIB, Leader, WEB, data_mount, needing, on_node, restarting, roomy, spec};
 
 const IMAGE: &str = "registry.example/app:1";
 
@@ -82,6 +82,33 @@ fn no_other_image_is_pulled_under_disk_pressure() {
     leader.settle_after(60_000);
     assert_eq!(leader.newest(WEB, 1).node, None);
     condition(&mut leader, node, &[]);
+    assert_eq!(leader.newest(WEB, 1).node, Some(node));
+}
+
+#[test]
+fn the_earlier_image_returns_under_disk_pressure() {
+    let mut leader = Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), ..spec("web", 1) });
+    let node = leader.newest(WEB, 1).node.expect("placed");
+    leader.update(WEB, |spec| spec.image = "registry.example/app:2".into());
+    leader.run_workers_for(60_000, 10_000);
+    condition(&mut leader, node, &["disk-pressure"]);
+    leader.fail(leader.newest(WEB, 1).id, "exit");
+    leader.update(WEB, |spec| spec.image = IMAGE.into());
+    leader.settle_after(60_000);
+    assert_eq!(leader.newest(WEB, 1).node, Some(node));
+}
+
+#[test]
+fn a_task_restarts_with_its_volume_after_a_scale_down_under_disk_pressure() {
+    let mounts = vec![data_mount("data")];
+    let mut leader =
+        Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), mounts, ..spec("web", 1) });
+    let node = leader.newest(WEB, 1).node.expect("placed");
+    condition(&mut leader, node, &["disk-pressure"]);
+    for replicas in [0, 1] {
+        leader.update(WEB, |now| now.mode = spec("web", replicas).mode);
+        leader.run_workers_for(60_000, 10_000);
+    }
     assert_eq!(leader.newest(WEB, 1).node, Some(node));
 }
 

@@ -74,17 +74,33 @@ impl State {
     }
 
     /// Returns the node on which the task's slot has run last, if the task may start there again despite disk pressure. Such a restart
-    /// needs hardly any space. A successor has an incumbent that goes on, and a task that lacked space would only fail again.
+    /// needs hardly any space. A successor waits unless its slot keeps failing, and a task that lacked space would only fail again.
     pub(crate) fn restarts_on(&self, task: &Task) -> Option<NodeId> {
-        let before = self.tasks_of_slot(task.service, task.slot).rev().find(|other| other.id != task.id)?;
-        let lacked_space = before.failure_reason() == Some(FailureReason::DiskFull);
-        if self.format() < LIVES_FORMAT || task.handover.is_some() || lacked_space {
+        let has_failed = self.last_start(task).is_some_and(|last| last.state == TaskState::Failed);
+        if self.format() < LIVES_FORMAT || (task.handover.is_some() && !has_failed) {
             return None;
         }
-        let last = self.last_start(task)?;
-        // The pull of another image would take the last space.
+        let earlier = || self.tasks_of_slot(task.service, task.slot).rev().filter(|other| other.id != task.id);
+        let Some(before) = earlier().next() else { return self.node_of_scaled_down(task) };
+        if before.failure_reason() == Some(FailureReason::DiskFull) {
+            return None;
+        }
+        // The pull of another image would take the last space. A rollback returns to one that the node has had.
         let image = |task: &Task| self.spec_of(task).map(|spec| spec.image_reference());
-        last.node.filter(|_| image(last) == image(task))
+        let has_run = |node: &NodeId| {
+            earlier().any(|it| it.node == Some(*node) && it.started_at_ms.is_some() && image(it) == image(task))
+        };
+        self.last_start(task)?.node.filter(has_run)
+    }
+
+    /// A scale-down deletes the tasks of a slot. Returns the node of its volume, if that was in use since the task's spec exists.
+    fn node_of_scaled_down(&self, task: &Task) -> Option<NodeId> {
+        let spec = self.spec_of(task)?;
+        let names = volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None));
+        names
+            .filter_map(|name| self.only_copy(&name).ok())
+            .find(|row| row.last_use > task.spec_version)
+            .map(|row| row.node)
     }
 
     /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
