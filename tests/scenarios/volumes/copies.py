@@ -98,6 +98,14 @@ def test_a_volume_from_after_the_snapshot_is_named_and_not_pruned(cluster: Clust
     assert "later" in cluster.goatctl("volume", "prune", "--force")
 
 
+def test_the_volume_of_a_global_service_from_after_the_snapshot_is_not_pruned(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.create_container_service("logs", ":", "--mount", "later:/data", "--mode", "global", "--constraint", "node.name==w1")
+    recover(cluster, directory / "snapshot")
+    wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
+    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
+
+
 def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluster, directory: Path) -> None:
     back_up(cluster, directory)
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")

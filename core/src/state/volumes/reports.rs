@@ -12,7 +12,7 @@
 //!
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
-use crate::codec::SAFETY_FORMAT;
+use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
 use crate::model::{LifeId, Node, NodeId, Version, Volume};
@@ -188,7 +188,9 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 let is_diverged =
                     left_at_ms > 0 || (is_spare && apply.state.only_copy(&found.name).is_ok_and(is_other_life));
                 // Its service may have got it after the snapshot, and run with an earlier volume now.
-                let has_unknown_user = found.last_use.0 > 0;
+                // Global services and transfers record no use.
+                let is_recovering = apply.state.format() >= LIVES_FORMAT && apply.state.pending_restore().is_some();
+                let has_unknown_user = found.last_use.0 > 0 || (is_recovering && !is_path);
                 Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row }
             }
             Some(Effect::Delete) => {
