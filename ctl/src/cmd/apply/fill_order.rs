@@ -6,6 +6,7 @@ use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 use goat_core::service_restore::CurrentService;
 
+use super::renames::is_heir;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec, split_by_dependencies};
 use crate::exit::print_stderr;
@@ -27,12 +28,15 @@ fn fillers_of(service: &PlannedService, planned: &[PlannedService], current: &[C
     let Some(reader) = service.new_spec().filter(|_| service.effect == Effect::Created) else { return Vec::new() };
     let dependencies = all_dependencies(service, planned);
     let is_unawaited = |name: &String| dependencies.contains(name) && service.conditions().all(|(own, _)| own != name);
+    // The old service is removed with the first changes, so a wait could leave neither name.
+    let removed = planned.iter().filter(|it| it.effect == Effect::Removed);
+    let is_renamed = removed.filter_map(|it| current_spec(current, &it.name)).any(|old| is_heir(service, old));
     let mut fillers = Vec::new();
     for other in planned.iter().filter(|other| is_unawaited(&other.name) && other.effect != Effect::Removed) {
         // After a failed first `apply`, the writer exists, and has filled nothing yet.
         let Some(writer) = other.new_spec().or_else(|| current_spec(current, &other.name)) else { continue };
         let Some(volume) = filled_volume(writer, reader) else { continue };
-        if other.change.is_none() || can_follow(reader, writer, current) {
+        if other.change.is_none() || (can_follow(reader, writer, current) && !is_renamed) {
             fillers.push(other.name.clone());
         } else {
             print_stderr(&format!(
