@@ -137,7 +137,15 @@ impl BackupChanges {
     ) {
         for (volume, settings) in &self.changes {
             let Some((new, earlier)) = settings.as_ref().zip(self.earlier.get(volume)) else { continue };
+            // A schedule that was meant for dumps must not stop the server. The retention belongs to its schedule.
+            let timed = if earlier.method == new.method { new } else { earlier };
             let returned = v1::BackupSettings {
+                schedule: timed.schedule.clone(),
+                time_zone: timed.time_zone.clone(),
+                keep_last: timed.keep_last,
+                keep_daily: timed.keep_daily,
+                keep_weekly: timed.keep_weekly,
+                keep_monthly: timed.keep_monthly,
                 method: earlier.method.clone(),
                 dump_command: earlier.dump_command.clone(),
                 load_command: earlier.load_command.clone(),
