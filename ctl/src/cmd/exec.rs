@@ -6,6 +6,7 @@ use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TaskDetail, TerminalSize};
+use rustix::fs::{FileType, Stat, fstat, tell};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
@@ -34,6 +35,9 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
     }
     if args.tty && !std::io::stdout().is_terminal() {
         print_stderr("warning: --tty changes the line ends of the output, which spoils a dump; omit it");
+    }
+    if !args.interactive && is_input_a_file() {
+        print_stderr("warning: the command does not get the standard input; add -i to pass it on");
     }
     let terminal = args.tty.then(size).transpose()?;
     let ExecArgs { reference: task, command, env, user, workdir, .. } = args;
@@ -70,6 +74,13 @@ pub async fn exec(context: &CommandContext, args: ExecArgs) -> Result<(), Failur
 pub(super) async fn find_task(client: &Client, reference: &str) -> Result<TaskDetail, Failure> {
     let request = GetTaskRequest { reference: reference.to_owned(), ..GetTaskRequest::default() };
     client.unary(request, Control::get_task).await
+}
+
+/// Whether a file is redirected to the input, and nothing has read it yet, as in `psql < dump.sql`.
+fn is_input_a_file() -> bool {
+    let has_content =
+        |found: Stat| FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_size > 0;
+    fstat(stdin()).is_ok_and(has_content) && tell(stdin()) == Ok(0)
 }
 
 fn message(input: Input) -> ExecInput {

@@ -144,6 +144,14 @@ def test_a_command_fails_with_its_input_or_its_output(cluster: Cluster, redirect
     assert (ended.returncode, problem in ended.stderr) == (1, True), ended.stderr
 
 
+def test_a_dump_that_a_command_does_not_get_is_named(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":")
+    (directory / "dump").write_text("rows")
+    ended = attempt("sh", "-c", f'"$@" <{directory}/dump', "sh", *cluster.command("exec", "db.1", "cat"), env=cluster.environment)
+    assert (ended.returncode, ended.stdout) == (0, "")
+    expect(ended.stderr, "add -i")
+
+
 def test_a_copy_fails_if_its_task_has_ended_meanwhile(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data", "--on-disconnect", "keep")
     with (directory / "rows").open("wb") as rows:
