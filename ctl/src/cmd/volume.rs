@@ -76,7 +76,11 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     keep_set_aside(&mut volumes);
     keep_with_unknown_user(&mut volumes);
     if !force {
-        print_stderr("nothing was deleted; --force deletes these volumes with their data");
+        print_stderr(if volumes.is_empty() {
+            "there is nothing to delete"
+        } else {
+            "nothing was deleted; --force deletes these volumes with their data"
+        });
         return print(context, &volumes).await;
     }
     let mut left = 0;
