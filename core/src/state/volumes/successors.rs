@@ -231,7 +231,7 @@ fn add_successor(apply: &mut Apply<'_>, row: &mut Transfer, task: &Task) -> Resu
     if !service.is_some_and(|service| handovers::can_create_successor(state, service, task.slot, handover)) {
         return Ok(());
     }
-    let id = TaskId::from_bits(mix(task.id.bits() ^ mix(mix(apply.version.0) ^ row.id.bits())));
+    let id = TaskId::from_bits(mix(task.id.bits() ^ mix(apply.version.0 ^ row.id.bits())));
     let new = NewTask::successor(state, task, id, task.spec_version, Cause::Transfer, handover);
     let Some(mut successor) = new.and_then(|new| new.row(state, apply.now_ms)).filter(|_| state.task(id).is_none())
     else {

@@ -171,7 +171,7 @@ fn build_action(world: &World, manager: usize, request_index: usize) -> Option<A
         UserRequest::CancelMove => {
             Action::ChangeTransfers(TransferChange::Cancel { id: state.active_transfers().next()?.id })
         }
-        UserRequest::ChangeBackups(request) => request.action(state, node, TransferId::from_bits(number))?,
+        UserRequest::ChangeBackups(request) => request.action(state, node, transfer_id(number))?,
         UserRequest::ChangeSecret(request) => request.action(state)?,
         UserRequest::ChangeArchive(request) => request.action(state)?,
         UserRequest::Restore { is_exact } => restore_action(world.snapshot.as_ref()?, state, is_exact)?,
@@ -209,10 +209,15 @@ pub(super) fn on_response(world: &mut World, request_index: usize) {
     }
 }
 
+/// Real ids are random. Small ones would overlap the versions with which they are joined into the id of a successor.
+const fn transfer_id(number: u64) -> TransferId {
+    TransferId::from_bits(number << 32)
+}
+
 fn move_volume(state: &State, choice: usize, to: NodeId, number: u64) -> Option<Action> {
     let volumes = [state.volumes().after(None).collect::<Vec<_>>().into_iter().cycle().nth(choice)?.name.clone()];
     let request = MoveRequest { volumes: volumes.into(), to: Some(to), overwrites: true, takes_all: true };
-    plan_move(state, TransferId::from_bits(number), &request).ok().map(Action::ChangeTransfers)
+    plan_move(state, transfer_id(number), &request).ok().map(Action::ChangeTransfers)
 }
 
 fn roll_back(id: ServiceId) -> Action {
