@@ -144,6 +144,17 @@ def test_a_command_fails_with_its_input_or_its_output(cluster: Cluster, redirect
     assert (ended.returncode, problem in ended.stderr) == (1, True), ended.stderr
 
 
+def test_an_interrupted_command_does_not_see_the_end_of_its_input(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    command = cluster.command("exec", "-i", "db.1", "--", "sh", "-c", "cat >/data/part && mv /data/part /data/whole")
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment_with(cluster.environment)) as client:
+        wait_until("the command reads", (cluster.files("data") / "part").exists)
+        client.kill()
+        client.wait()
+    wait_until("the command has ended", lambda: "/data/whole" not in cluster.goatctl("exec", "db.1", "ps"))
+    assert not (cluster.files("data") / "whole").exists()
+
+
 def test_a_dump_that_a_command_does_not_get_is_named(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":")
     (directory / "dump").write_text("rows")

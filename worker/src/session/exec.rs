@@ -71,11 +71,13 @@ async fn run_command(
     let AttachedCommand { input, output, mut control } =
         started.map_err(|_| "the runtime does not answer".to_owned())??;
     let (to_command, received) = mpsc::channel(EXEC_INPUT_WINDOW + 1);
+    // It stays open until the kill. Otherwise the command would take a part of its input for the whole.
+    let mut stdin = Some(input);
     // All at the same time: a command that waits for a reader of its output may not read its input.
     let sent = tokio::select! {
         sent = output::send(output, outputs, control.as_ref()) => sent,
         problem = receive_input(inputs, &to_command, (control.as_ref(), terminal)) => Err(problem),
-        () = write_input(received, input, outputs) => Err(DISCONNECTED.into()),
+        () = write_input(received, &mut stdin, outputs) => Err(DISCONNECTED.into()),
     };
     if let Err(problem) = sent {
         control.kill().await;
@@ -110,8 +112,11 @@ async fn receive_input(
 }
 
 /// Passes input to the command and acknowledges it. Returns when the connection has ended.
-async fn write_input(mut received: mpsc::Receiver<Input>, stdin: Pin<Box<dyn AsyncWrite + Send>>, outputs: &Outputs) {
-    let mut stdin = Some(stdin);
+async fn write_input(
+    mut received: mpsc::Receiver<Input>,
+    stdin: &mut Option<Pin<Box<dyn AsyncWrite + Send>>>,
+    outputs: &Outputs,
+) {
     while let Some(input) = received.recv().await {
         let Input::Data(data) = input else {
             if let Some(mut open) = stdin.take() {
@@ -119,11 +124,11 @@ async fn write_input(mut received: mpsc::Receiver<Input>, stdin: Pin<Box<dyn Asy
             }
             continue;
         };
-        if let Some(open) = &mut stdin
+        if let Some(open) = stdin.as_mut()
             && (open.write_all(&data).await.is_err() || open.flush().await.is_err())
         {
             // The command has closed its input, which is not an error.
-            stdin = None;
+            *stdin = None;
         }
         if outputs.send(ExecOutput { output: Some(Output::Taken(InputTaken {})) }).await.is_err() {
             return;
