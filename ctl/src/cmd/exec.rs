@@ -1,12 +1,15 @@
 //! `exec`: runs a command next to a task, and exits with its exit code.
 
 use std::io::{self, IsTerminal, Read, stdin};
+use std::os::fd::AsFd;
 
 use goat_proto::EXEC_INPUT_WINDOW;
 use goat_proto::v1::exec_input::Input;
 use goat_proto::v1::exec_output::Output;
 use goat_proto::v1::{EndOfInput, ExecInput, ExecOutput, ExecStart, GetTaskRequest, TaskDetail, TerminalSize};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FileType, Stat, fstat, tell};
+use rustix::io::retry_on_intr;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
@@ -88,10 +91,10 @@ fn message(input: Input) -> ExecInput {
 }
 
 /// Sends no end after an error, since the command would take a part of its input for the whole.
-fn send_input(mut source: impl Read, inputs: &Inputs, window: &mpsc::Sender<()>) -> io::Result<()> {
+fn send_input(mut source: impl Read + AsFd, inputs: &Inputs, window: &mpsc::Sender<()>) -> io::Result<()> {
     let mut buffer = vec![0; MAX_INPUT_BYTES];
     while window.blocking_send(()).is_ok() {
-        let input = match source.read(&mut buffer)? {
+        let input = match read_or_wait(&mut source, &mut buffer)? {
             0 => Input::End(EndOfInput {}),
             bytes => Input::Data(buffer[..bytes].to_vec().into()),
         };
@@ -101,6 +104,18 @@ fn send_input(mut source: impl Read, inputs: &Inputs, window: &mpsc::Sender<()>)
         }
     }
     Ok(())
+}
+
+/// The caller may have left the input in non-blocking mode.
+fn read_or_wait(source: &mut (impl Read + AsFd), buffer: &mut [u8]) -> io::Result<usize> {
+    loop {
+        match source.read(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                retry_on_intr(|| poll(&mut [PollFd::new(&*source, PollFlags::IN)], None))?;
+            }
+            read => return read,
+        }
+    }
 }
 
 /// Prints the output until the command has ended, and returns its exit code.
