@@ -4,7 +4,7 @@ mod task_paths;
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::stream;
@@ -60,6 +60,7 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     if let Ok(target) = unpacked.read_link() {
         print_stderr(&format!("warning: {path:?} is a link, and only that is copied; its files are at {target:?}"));
     }
+    check_destination(&unpacked, to)?;
     // A single file does not wait for all that other programs have written to the disk.
     if unpacked.symlink_metadata().is_ok_and(|it| it.is_file())
         && let Ok(file) = File::open(&unpacked)
@@ -67,6 +68,17 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
         return publish_file(&file, to, || move_into_place(&unpacked, to)).map_err(failed(to));
     }
     publish(&archive, || move_into_place(&unpacked, to)).map_err(failed(to))
+}
+
+/// Refuses to replace a link or a device. A link is not followed, since an earlier copy from a task may have made it.
+fn check_destination(unpacked: &Path, to: &Path) -> Result<(), Failure> {
+    match to.symlink_metadata() {
+        Ok(found) if !(found.is_file() || found.is_dir() || (found.is_symlink() && unpacked.is_symlink())) => {
+            Err(Failure::failed(format!("{} is a link or a device, and is not replaced", to.display()))
+                .with_hint("name the file behind it; for standard output, use `goatctl exec TASK cat FILE`"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn unpack(archive: &File, dir: &Path) -> io::Result<()> {
@@ -124,19 +136,35 @@ fn move_into_place(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<(), Failure> {
+    let source = check_source(from)?;
     check_is_reachable(client, task, path).await?;
     // Extracting nothing shows whether the path is a directory.
     let probe = extract(client, task, path, io::repeat(0).take(EMPTY_ARCHIVE_BYTES)).await;
-    // A file in place of a link into a volume would end with the task.
-    let linked = if probe.is_err() { follow_link(client, task, path).await? } else { None };
-    let path = linked.as_deref().unwrap_or(path);
-    let (dir, name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
+    let (mut dir, mut name) = match (probe, path.rsplit_once('/').unwrap_or(("", path))) {
         // With an empty name, only the contents of `.` are packed, and the task's directory keeps its owner and its mode.
-        (Ok(()), _) => (path, Path::new(from.file_name().unwrap_or_default())),
+        (Ok(()), _) => (Path::new(path), Path::new(from.file_name().unwrap_or_default())),
         (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
-        (Err(_), (dir, name)) => (if dir.is_empty() { "/" } else { dir }, Path::new(name)),
+        (Err(_), (dir, name)) => (Path::new(if dir.is_empty() { "/" } else { dir }), Path::new(name)),
     };
-    extract(client, task, dir, pack(from, name).map_err(failed(from))?).await
+    // A file in place of a link into a volume would end with the task.
+    let may_follow = !source.is_symlink() && name.file_name().is_some();
+    let linked = if may_follow { follow_link(client, task, &dir.join(name)).await? } else { None };
+    if let Some(linked) = &linked {
+        check_is_reachable(client, task, &linked.to_string_lossy()).await?;
+        dir = linked.parent().unwrap_or(linked);
+        name = Path::new(linked.file_name().unwrap_or_default());
+    }
+    extract(client, task, &dir.to_string_lossy(), pack(&source, name).map_err(failed(from))?).await
+}
+
+/// Returns the path without links, unless it leads nowhere. Refuses a pipe, whose content would not be copied.
+fn check_source(from: &Path) -> Result<PathBuf, Failure> {
+    match from.metadata() {
+        Ok(found) if found.is_file() || found.is_dir() => from.canonicalize().map_err(failed(from)),
+        Ok(_) => Err(Failure::failed(format!("{} is neither a file nor a directory", from.display()))
+            .with_hint("pipe it through `goatctl exec -i TASK -- sh -c 'cat >FILE'`")),
+        Err(_) => Ok(from.to_owned()),
+    }
 }
 
 /// Extracts an archive into a directory of the task.

@@ -202,6 +202,16 @@ def test_a_copy_follows_links_into_a_volume(cluster: Cluster, directory: Path) -
     expect(cluster.attempt("cp", "shop-app.1:/storage", directory / "link").stderr, 'its files are at "/data/storage"')
 
 
+def test_a_link_on_either_side_replaces_no_file(cluster: Cluster, directory: Path) -> None:
+    create_with_links(cluster, directory)
+    (directory / "tuesday").write_text("new")
+    (directory / "config").symlink_to("tuesday")
+    cluster.goatctl("cp", directory / "config", "shop-app.1:/")
+    assert (cluster.files("shop_data") / "config").read_text() == "new"
+    expect(cluster.refusal("cp", "shop-app.1:/data/config", directory), "is a link or a device")
+    assert (directory / "config").is_symlink()
+
+
 @pytest.mark.parametrize(("tmpfs", "path"), [("/run:exec", "/run/f"), ("/run", "/var/run/f")], ids=["options", "link"])
 def test_a_copy_finds_every_tmpfs(cluster: Cluster, directory: Path, tmpfs: str, path: str) -> None:
     create_with_links(cluster, directory, tmpfs=[tmpfs])

@@ -49,11 +49,11 @@ pub(super) async fn check_is_reachable(client: &Client, task: &str, path: &str) 
 }
 
 /// Returns the path to which a link leads; `None` if this is no link.
-pub(super) async fn follow_link(client: &Client, task: &str, path: &str) -> Result<Option<String>, Failure> {
-    if read_link(client, task, Path::new(path)).await?.is_none() {
+pub(super) async fn follow_link(client: &Client, task: &str, path: &Path) -> Result<Option<PathBuf>, Failure> {
+    if read_link(client, task, path).await?.is_none() {
         return Ok(None);
     }
-    Ok(Some(resolve(client, task, Path::new(path)).await?.display().to_string()))
+    resolve(client, task, path).await.map(Some)
 }
 
 /// Returns a path without links. Its last parts need not exist.

@@ -127,18 +127,25 @@ pub(super) async fn upload(
     let parts = hold(ReaderStream::with_capacity(archive, PART_BYTES).map_err(failed).boxed(), dir, true).await?;
     let (sender, result) = oneshot::channel();
     tasks.spawn("copy", async move {
-        let (input, archive) = tokio::io::duplex(PART_BYTES);
-        let extracted = tokio::select! {
-            Err(error) = pass_on(parts, input) => Err(error),
-            extracted = runtime.copy_to(&meta, &target, archive) => extracted,
+        // A move or a restore may have left the task's volume behind, or given it other files.
+        let check_still_runs = || async {
+            if was_running && !is_running(&meta, &*runtime).await? {
+                return Err(Error::agent(
+                    "the task has ended during the copy, so the next one may lack the files; repeat the copy",
+                ));
+            }
+            Ok(())
         };
-        // A move or a restore may have left the task's volume behind.
-        let _ = sender.send(match is_running(&meta, &*runtime).await {
-            Ok(false) if was_running => Err(Error::agent(
-                "the task has ended during the copy, so the next one may lack the files; repeat the copy",
-            )),
-            runs => extracted.and(runs.map(drop)),
-        });
+        let extract = async {
+            check_still_runs().await?;
+            let (input, archive) = tokio::io::duplex(PART_BYTES);
+            let extracted = tokio::select! {
+                Err(error) = pass_on(parts, input) => Err(error),
+                extracted = runtime.copy_to(&meta, &target, archive) => extracted,
+            };
+            check_still_runs().await.and(extracted)
+        };
+        let _ = sender.send(extract.await);
     });
     result.await.map_err(|_| Error::agent("the agent has stopped during the copy; repeat it"))?
 }
