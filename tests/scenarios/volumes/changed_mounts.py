@@ -248,6 +248,15 @@ def test_a_move_drops_no_files_of_a_task_that_only_shares_a_namespace(cluster: C
     cluster.goatctl(*move)
 
 
+def test_a_removal_names_the_volume_of_an_image(cluster: Cluster, project: Project) -> None:
+    cluster.add_image_with_volumes("declaring", "/data")
+    project.write({"db": service(image="declaring")})
+    project.apply()
+    project.write({"web": service()})
+    wait_until("the plan names the loss", lambda: 'deletes its data in "/data"' in project.apply("--prune", "--dry-run"))
+    expect(cluster.attempt("stack", "rm", project.name).stderr, 'loses its data in "/data"')
+
+
 def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Cluster, project: Project, directory: Path) -> None:
     cluster.add_image_with_volumes("declaring", "/data")
     project.write({"db": service(image="declaring")})

@@ -10,8 +10,8 @@ use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
 use crate::cmd::bypassed_volumes;
-use crate::cmd::changed_mounts::{describe, image_data_loss, lost_paths, source_of};
-use crate::compose::plan::PlannedService;
+use crate::cmd::changed_mounts::{describe, has_tasks, image_data_loss, lost_paths, source_of};
+use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::exit::Failure;
 
 pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut Findings) -> Result<(), Failure> {
@@ -24,10 +24,22 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     // A step has the mounts of its owner, and no task that could keep data.
     changes
         .retain(|(before, _)| before.mode != (Mode::Replicated { replicas: 0 }) && !comparison.is_step(&before.name));
-    if changes.is_empty() {
+    let removals = comparison.planned.iter().filter(|it| it.effect == Effect::Removed);
+    let mut removed: Vec<_> = removals.filter_map(|it| current_spec(comparison.current, &it.name)).collect();
+    removed
+        .retain(|old| has_tasks(old) && !old.runs_once() && changes.iter().all(|(before, _)| before.name != old.name));
+    if changes.is_empty() && removed.is_empty() {
         return Ok(());
     }
     let nodes = client.list_nodes(None).await?.nodes;
+    for old in removed {
+        for path in lost_paths(&nodes, old) {
+            findings.warn(format!(
+                "the removal of {} deletes its data in {path:?}, where only its image declares a volume",
+                old.name
+            ));
+        }
+    }
     for (before, after) in changes {
         let name = &before.name;
         for path in lost_paths(&nodes, after).filter(|path| lost_paths(&nodes, before).all(|old| old != *path)) {
