@@ -87,8 +87,11 @@ impl State {
         }
         // The pull of another image would take the last space. A rollback returns to one that the node has had.
         let image = |task: &Task| self.spec_of(task).map(|spec| spec.image_reference());
+        // A crash loop has pushed the tasks of that image out of the history.
+        let is_rollback = self.revisions(task.service).last().is_some_and(|it| it.restores.is_some());
         let has_run = |node: &NodeId| {
-            earlier().any(|it| it.node == Some(*node) && it.started_at_ms.is_some() && image(it) == image(task))
+            is_rollback
+                || earlier().any(|it| it.node == Some(*node) && it.started_at_ms.is_some() && image(it) == image(task))
         };
         self.last_start(task)?.node.filter(has_run)
     }
