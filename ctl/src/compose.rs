@@ -126,6 +126,8 @@ pub struct Stack {
     pub directories: BTreeMap<String, String>,
     /// The directories whose files enter volumes, once for each service that writes one.
     pub sent_directories: Vec<SentDirectory>,
+    /// The volumes that a node is known to have created.
+    pub created_volumes: BTreeSet<String>,
 }
 
 /// The top-level `x-goat`.
@@ -245,6 +247,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
         external_volumes: context.volumes.into_external(),
         directories,
         sent_directories,
+        created_volumes: &target.data - &target.uncreated,
     })
 }
 

@@ -207,7 +207,7 @@ async fn make_plan(
     if !args.wait.wait.detach {
         let steps = renames::put_steps_first(&mut planned, current);
         writers::follow_earlier_writers(&mut planned, current, &steps);
-        fill_order::follow_fillers(&mut planned, current);
+        fill_order::follow_fillers(&mut planned, current, &stack.created_volumes);
         renames::delay_removals(&mut planned, current);
         if !args.force {
             renames::follow_present_heirs(&mut planned, current);

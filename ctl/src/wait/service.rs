@@ -108,6 +108,14 @@ impl WaitCondition for ContainerWait {
     async fn poll(&mut self, client: &Client, display: &mut ProgressDisplay) -> Result<PollResult, Failure> {
         let result = self.0.poll(client, display).await?;
         let (PollResult::Pending(_), Some(service)) = (&result, &self.0.service) else { return Ok(result) };
+        // The containers of the restored spec may lack the new volumes.
+        if service
+            .revision
+            .as_ref()
+            .is_some_and(|it| it.restores.is_some() && it.version >= self.0.tracker.change.version)
+        {
+            return Ok(result);
+        }
         let request = ListTasksRequest { service: service.id.clone(), all: true, ..ListTasksRequest::default() };
         let tasks = client.list_tasks(request).await?.tasks;
         let has_container = |task: &Task| task.spec_version == service.spec_version && !task.container_id.is_empty();

@@ -95,7 +95,16 @@ def test_a_reader_that_could_not_follow_its_filler_gets_a_warning(project: Proje
     project.cluster.create_container_service("certbot", ":", "--mount", "certs:/certs")
     nginx = service("www:/www:ro", "certs:/certs:ro", depends_on=["php"])
     project.write({"php": service("www:/www"), "nginx": nginx}, volumes={"www": {}, "certs": {"name": "certs"}})
-    expect(project.apply("--dry-run"), "the image of shop-nginx may fill it", "nocopy")
+    expect(project.apply("--dry-run"), "the image of shop-nginx may fill the new volume shop_www", "nocopy")
+
+
+def test_no_reader_follows_a_filler_that_was_rolled_back(project: Project) -> None:
+    deploy = {"update_config": {"failure_action": "rollback"}, "rollback_config": {"monitor": "2s"}}
+    project.write({"php": service(deploy=deploy)})
+    project.apply()
+    nginx = service("www:/www:ro", depends_on=["php"])
+    project.write({"php": service("www:/www", deploy=deploy, **BROKEN), "nginx": nginx}, volumes={"www": {}})
+    expect(project.refusal(), "rolled back", "not applied, since they depend on these services: shop-nginx")
 
 
 def test_no_task_starts_while_docker_fills_its_volume(project: Project) -> None:

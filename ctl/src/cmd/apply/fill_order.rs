@@ -6,15 +6,14 @@ use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 use goat_core::service_restore::CurrentService;
 
-use super::renames::is_heir;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec, split_by_dependencies};
 use crate::exit::print_stderr;
 
 /// Lets a new service wait for those of its dependencies whose volume it reads, as a web server reads the files of its application.
-pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService]) {
+pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService], created: &BTreeSet<String>) {
     for at in 0..planned.len() {
-        for filler in fillers_of(&planned[at], planned, current) {
+        for filler in fillers_of(&planned[at], planned, current, created) {
             if planned.iter().any(|it| it.name == filler && it.change.is_some()) {
                 planned[at].fillers.push(filler);
             } else {
@@ -24,23 +23,27 @@ pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentS
     }
 }
 
-fn fillers_of(service: &PlannedService, planned: &[PlannedService], current: &[CurrentService]) -> Vec<String> {
+fn fillers_of(
+    service: &PlannedService,
+    planned: &[PlannedService],
+    current: &[CurrentService],
+    created: &BTreeSet<String>,
+) -> Vec<String> {
     let Some(reader) = service.new_spec().filter(|_| service.effect == Effect::Created) else { return Vec::new() };
     let dependencies = all_dependencies(service, planned);
     let is_unawaited = |name: &String| dependencies.contains(name) && service.conditions().all(|(own, _)| own != name);
-    // The old service is removed with the first changes, so a wait could leave neither name.
-    let removed = planned.iter().filter(|it| it.effect == Effect::Removed);
-    let is_renamed = removed.filter_map(|it| current_spec(current, &it.name)).any(|old| is_heir(service, old));
+    // The reader may replace a service that is removed with the first changes, and a wait could then leave neither.
+    let has_removal = planned.iter().any(|it| it.effect == Effect::Removed);
     let mut fillers = Vec::new();
     for other in planned.iter().filter(|other| is_unawaited(&other.name) && other.effect != Effect::Removed) {
         // After a failed first `apply`, the writer exists, and has filled nothing yet.
         let Some(writer) = other.new_spec().or_else(|| current_spec(current, &other.name)) else { continue };
-        let Some(volume) = filled_volume(writer, reader) else { continue };
-        if other.change.is_none() || (can_follow(reader, writer, current) && !is_renamed) {
+        let Some(volume) = filled_volume(writer, reader, created) else { continue };
+        if other.change.is_none() || (can_follow(reader, writer, current) && !has_removal) {
             fillers.push(other.name.clone());
         } else {
             print_stderr(&format!(
-                "warning: if the volume {volume} is new, the image of {0} may fill it before that of {1}; add `nocopy` to the mount of {0}",
+                "warning: the image of {0} may fill the new volume {volume} before that of {1}; add `nocopy` to the mount of {0}",
                 reader.name, writer.name
             ));
         }
@@ -78,13 +81,13 @@ fn can_follow(reader: &ServiceSpec, writer: &ServiceSpec, current: &[CurrentServ
         && !reader.ports.iter().any(|port| is_taken(port.host_port))
 }
 
-/// Returns a volume that both images would fill. The volumes of the project's directories get their files from `apply`.
-fn filled_volume<'a>(writer: &ServiceSpec, reader: &'a ServiceSpec) -> Option<&'a String> {
+/// Returns a new volume that both images would fill. The volumes of the project's directories get their files from `apply`.
+fn filled_volume<'a>(writer: &ServiceSpec, reader: &'a ServiceSpec, created: &BTreeSet<String>) -> Option<&'a String> {
     let gets_image_files = |spec: &ServiceSpec, name: &str, read_only: bool| {
         local_mounts(spec).any(|mount| {
             mount.source == name && mount.read_only == read_only && mount.volume.as_ref().is_none_or(|it| !it.no_copy)
         })
     };
-    let mut names = local_mounts(reader).map(|mount| &mount.source);
+    let mut names = local_mounts(reader).map(|mount| &mount.source).filter(|name| !created.contains(*name));
     names.find(|name| gets_image_files(reader, name, true) && gets_image_files(writer, name, false))
 }

@@ -13,7 +13,7 @@ use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 
 /// Whether a service is new, and has the program of one that is removed.
-pub(super) fn is_heir(service: &PlannedService, old: &ServiceSpec) -> bool {
+fn is_heir(service: &PlannedService, old: &ServiceSpec) -> bool {
     service.effect == Effect::Created && service.new_spec().is_some_and(|new| has_same_program(old, new))
 }
 
