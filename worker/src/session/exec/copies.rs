@@ -31,10 +31,10 @@ const FREE_FACTOR: u64 = 3;
 const ENDED: &str = "the task has ended, and Docker can open its container only with the policy keep; \
                      `goatctl volume export` copies its volumes";
 
-type Parts = BoxStream<'static, Result<Bytes, Error>>;
+type PartStream = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A file without a name.
-struct Held {
+struct SpoolFile {
     file: File,
     disk: Tree,
 }
@@ -43,7 +43,7 @@ fn failed(error: impl ToString) -> Error {
     Error::agent(format!("the copy has failed in the worker's data directory: {}", error.to_string()))
 }
 
-impl Held {
+impl SpoolFile {
     fn new(dir: &Path) -> io::Result<Self> {
         Ok(Self { file: tempfile::tempfile_in(dir)?, disk: Tree::open(dir)? })
     }
@@ -61,7 +61,7 @@ impl Held {
         Ok(entries.any(|it| it.raw_file_position().saturating_add(it.header().entry_size().unwrap_or(0)) > length))
     }
 
-    fn read(self: Arc<Self>, length: u64) -> Parts {
+    fn read(self: Arc<Self>, length: u64) -> PartStream {
         let read_part = move |offset: u64| {
             let held = self.clone();
             let mut part = vec![0; (length - offset).min(PART_BYTES as u64) as usize];
@@ -74,8 +74,8 @@ impl Held {
 
 /// Reads an archive to its end, or as far as `dir` has room. Returns all of its parts.
 /// `is_upload`: a client that was interrupted may have sent only a part.
-async fn hold(mut parts: Parts, dir: PathBuf, is_upload: bool) -> Result<Parts, Error> {
-    let Ok(held) = Held::new(&dir).map(Arc::new) else { return Ok(parts) };
+async fn hold(mut parts: PartStream, dir: PathBuf, is_upload: bool) -> Result<PartStream, Error> {
+    let Ok(held) = SpoolFile::new(&dir).map(Arc::new) else { return Ok(parts) };
     let mut length = 0;
     while let Some(part) = parts.try_next().await? {
         let writer = held.clone();
@@ -111,7 +111,7 @@ pub(super) async fn download(
 }
 
 /// The first part is not held, since goatctl asks for an archive also to see only whether a path is a link.
-fn hold_after(first: Option<Bytes>, rest: Parts, dir: PathBuf) -> Parts {
+fn hold_after(first: Option<Bytes>, rest: PartStream, dir: PathBuf) -> PartStream {
     stream::iter(first.map(Ok)).chain(hold(rest, dir, false).try_flatten_stream()).boxed()
 }
 
@@ -150,7 +150,7 @@ pub(super) async fn upload(
     result.await.map_err(|_| Error::agent("the agent has stopped during the copy; repeat it"))?
 }
 
-async fn pass_on(mut parts: Parts, mut input: DuplexStream) -> Result<(), Error> {
+async fn pass_on(mut parts: PartStream, mut input: DuplexStream) -> Result<(), Error> {
     while let Some(part) = parts.try_next().await? {
         // The runtime reports why it has stopped reading.
         if input.write_all(&part).await.is_err() {
