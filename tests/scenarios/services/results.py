@@ -183,10 +183,10 @@ def test_a_copy_from_a_sealed_task_says_why_it_fails(cluster: Cluster, directory
     expect(cluster.refusal("cp", f"{task['id']}:/bin/busybox", directory), "the task has ended", "volume export")
 
 
-def create_with_links(cluster: Cluster, directory: Path, **keys: object) -> None:
+def create_with_links(cluster: Cluster, directory: Path, *tmpfs: str) -> None:
     """Deploys `shop-app`, in which /config and /storage are links into its volume, and /var/run is one to /run."""
     project = Project(cluster, directory, "shop")
-    project.write({"app": service("data:/data", **keys)}, volumes={"data": {}})
+    project.write({"app": service("data:/data", tmpfs=list(tmpfs))}, volumes={"data": {}})
     project.apply()
     project.inside("app", "mkdir -p /var /data/storage; ln -s ../run /var/run; ln -s data/config /data/storage /; echo old >/data/config")
 
@@ -214,5 +214,5 @@ def test_a_link_on_either_side_replaces_no_file(cluster: Cluster, directory: Pat
 
 @pytest.mark.parametrize(("tmpfs", "path"), [("/run:exec", "/run/f"), ("/run", "/var/run/f")], ids=["options", "link"])
 def test_a_copy_finds_every_tmpfs(cluster: Cluster, directory: Path, tmpfs: str, path: str) -> None:
-    create_with_links(cluster, directory, tmpfs=[tmpfs])
+    create_with_links(cluster, directory, tmpfs)
     expect(cluster.refusal("cp", directory / "compose.yaml", f"shop-app.1:{path}"), 'in the tmpfs at "/run"')
