@@ -103,16 +103,15 @@ def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Pat
     assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"
 
 
-def freeze_during_copy(copy: subprocess.Popen[bytes], written_bytes: int) -> None:
-    """Lets goatctl run in short turns, until it has written this much to files and sockets."""
+def freeze_during_copy(copy: subprocess.Popen[bytes], log: Path) -> None:
+    """Stops goatctl when it has sent a part of LARGE_BYTES. It first writes the whole archive into a file."""
 
-    def has_written() -> bool:
-        copy.send_signal(signal.SIGCONT)
-        time.sleep(0.1)
-        copy.send_signal(signal.SIGSTOP)
-        return int(Path(f"/proc/{copy.pid}/io").read_text().split()[3]) > written_bytes
+    def has_ended_or_sent() -> bool:
+        return copy.poll() is not None or int(Path(f"/proc/{copy.pid}/io").read_text().split()[3]) > LARGE_BYTES + (8 << 20)
 
-    wait_until("the copy is under way", has_written)
+    wait_until("the copy is under way", has_ended_or_sent)
+    copy.send_signal(signal.SIGSTOP)
+    assert copy.poll() is None, log.read_text()
 
 
 def test_an_interrupted_copy_leaves_the_file_of_the_task(cluster: Cluster, directory: Path) -> None:
@@ -121,8 +120,7 @@ def test_an_interrupted_copy_leaves_the_file_of_the_task(cluster: Cluster, direc
     with (directory / "rows").open("wb") as rows:
         rows.truncate(LARGE_BYTES)
     with cluster.in_background("cp", directory / "rows", "db.1:/data/rows", log=directory / "log") as copy:
-        # goatctl first writes the whole archive into a file.
-        freeze_during_copy(copy, LARGE_BYTES + (16 << 20))
+        freeze_during_copy(copy, directory / "log")
         copy.kill()
     assert cluster.goatctl("exec", "db.1", "--", "head", "-c", "20", "/data/rows") == "precious\n"
 
@@ -165,11 +163,11 @@ def test_a_dump_that_a_command_does_not_get_is_named(cluster: Cluster, directory
 
 def test_a_copy_fails_if_its_task_has_ended_meanwhile(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("db", ":", "--mount", "data:/data", "--on-disconnect", "keep")
+    (task,) = cluster.running("db")
     with (directory / "rows").open("wb") as rows:
         rows.truncate(LARGE_BYTES)
     with cluster.in_background("cp", directory / "rows", "db.1:/rows", log=directory / "log") as copy:
-        freeze_during_copy(copy, LARGE_BYTES + (16 << 20))
-        (task,) = cluster.running("db")
+        freeze_during_copy(copy, directory / "log")
         cluster.docker(task["node"], f"/containers/{task['container_id']}/kill", "-X", "POST")
         copy.send_signal(signal.SIGCONT)
         assert copy.wait() == 1
