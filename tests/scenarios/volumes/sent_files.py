@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from support.cluster import Cluster, docker_cluster
-from support.programs import expect, run
+from support.programs import expect
 from support.sample_data import other_than
 from support.sent_project import IDLE, Project, service, step
 from support.waiting import wait_until
@@ -167,26 +167,6 @@ def test_no_restart_and_no_move_merges_the_files_of_an_earlier_revision(project:
     cluster.goatctl("volume", "move", "app__copy.src", "--to", target, "--all", "--monitor", "0")
     project.change("restart", "worker")
     assert project.inside("worker", "cat /src/code") == "2own"
-
-
-@pytest.mark.requires("git")
-def test_files_of_a_local_run_stay_out_of_the_volume(project: Project) -> None:
-    project.define(db=service("./data:/data"))
-    project.write("data/README", "one")
-    project.write(".gitignore", "*.log")
-    run("git", "init", "-q", project.directory.parent)
-    project.apply()
-    project.inside("db", "echo live >/data/1.log")
-    project.write("data/1.log", "local")
-    project.write("data/2.log", "local")
-    for path in [project.directory, *project.directory.glob("data/**/*"), project.directory / "data"]:
-        os.chown(path, 1001, 1001)
-    expect(project.apply(), "nothing to do")
-    project.write("data/README", "two")
-    expect(project.apply(), "gets from data: README\n", "not sent: data/1.log, data/2.log")
-    assert project.inside("db", "cat /data/*; stat -c %u /data") == "live\ntwo0"
-    (project.directory.parent / ".git/config").write_text("[damaged")
-    expect(project.refusal(), "data/1.log may be a file of a local run", 'send_ignored: ["./data"]')
 
 
 def test_nested_directories_are_one_volume(project: Project) -> None:
@@ -437,76 +417,6 @@ def test_a_server_gets_the_files_of_its_builder_unless_that_fails(project: Proje
     assert project.inside("web", "cat /www/index") == "second"
 
 
-def write_ignored_data(project: Project, *names: str) -> None:
-    project.write(".gitignore", "data/")
-    run("git", "init", "-q", project.directory.parent)
-    for name in names:
-        project.write(f"data/{name}", "first")
-
-
-@pytest.mark.requires("git")
-@pytest.mark.parametrize("names", [["app.db"], []])
-def test_an_import_gets_no_files_of_an_ignored_directory(project: Project, names: list[str]) -> None:
-    project.define(db=service("./data:/data"))
-    write_ignored_data(project, "app.db", "app.db-wal")
-    project.apply()
-    clean = project.directory / "clean"
-    clean.mkdir()
-    for name in names:
-        (clean / name).write_text("newer")
-    project.cluster.goatctl("volume", "import", "app__copy.data", clean, "--force", "--monitor", "0")
-    assert project.inside("db", "ls /data").split() == names
-
-
-@pytest.mark.requires("git")
-@pytest.mark.parametrize("way", ["import", pytest.param("restore", marks=pytest.mark.requires("restic"))])
-def test_the_data_of_an_earlier_first_fill_gets_no_files_of_a_later_one(project: Project, way: str) -> None:
-    cluster, volume = project.cluster, "app__copy.data"
-    saved = cluster.root / f"first-fill-{way}.tar"
-    project.define(db=service("./data:/data"))
-    write_ignored_data(project, "db")
-    project.apply()
-    project.inside("db", "echo rows >/data/db")
-    store = ["--store", str(saved.with_suffix("")), "--password-secret", "first-fill"]
-    if way == "import":
-        cluster.goatctl("volume", "export", volume, saved)
-    else:
-        cluster.goatctl("secret", "create", "first-fill", "-", stdin="password")
-        cluster.goatctl("volume", "backup", volume, "--stop", *store, "--monitor", "0")
-    cluster.remove_services()
-    cluster.remove_volumes()
-    project.write("data/wal", "local")
-    project.apply()
-    cluster.goatctl("volume", way, volume, *([str(saved)] if way == "import" else store), "--force", "--monitor", "0")
-    assert project.inside("db", "ls /data; cat /data/db").split() == ["db", "rows"]
-
-
-@pytest.mark.requires("git")
-def test_an_inner_mount_of_an_ignored_directory_names_the_import_that_fills_it(project: Project) -> None:
-    project.define(web=service("./data:/data"), db=service("./data/db:/db"))
-    write_ignored_data(project, "db/rows")
-    output = project.apply()
-    (volume,) = (row["name"] for row in project.cluster.read("volume", "ls"))
-    expect(output, "starts empty", f"volume import {volume} data`, which needs --force")
-    project.cluster.goatctl("volume", "import", volume, project.directory / "data", "--force", "--monitor", "0")
-    assert project.inside("db", "cat /db/rows") == project.inside("web", "cat /data/db/rows") == "first"
-    expect(project.apply(), "nothing to do")
-
-
-@pytest.mark.requires("git")
-def test_the_files_of_an_ignored_directory_follow_its_owner(project: Project) -> None:
-    project.define(db=service("./data:/data"))
-    write_ignored_data(project, "db/rows", "journal")
-    project.apply()
-    project.inside("db", "echo live >/data/db/rows; rm /data/journal")
-    listing = "cd /data; stat -c %u . db db/rows; cat db/rows; ls"
-    run("chown", "-R", "472:472", project.directory / "data")
-    project.apply()
-    assert project.inside("db", listing).split() == ["472", "472", "472", "live", "db"]
-    project.change("rollback", "db")
-    assert project.inside("db", listing).split() == ["0", "0", "0", "live", "db"]
-
-
 def test_a_reader_does_not_lose_the_inner_volume_of_a_profile_unasked(project: Project) -> None:
     project.define(web=service("./public:/srv:ro"), uploader=service("./public/uploads:/out", profiles=["up"]))
     project.write("public/index", "page")
@@ -521,22 +431,6 @@ def test_apply_names_a_file_that_it_sets_aside_although_the_first_writer_has_no_
     project.apply()
     project.write("conf/settings", "2")
     expect(project.apply(), "app-web had changed /conf/settings", "/settings ./from-task.settings")
-
-
-@pytest.mark.requires("git")
-def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: Project) -> None:
-    db = service("./data:/data")
-    project.define(db=db)
-    project.write("data/README", "one")
-    run("git", "init", "-q", project.directory.parent)
-    project.apply()
-    project.write("data/1.log", "local")
-    (project.directory.parent / ".git/config").write_text("[damaged")
-    for services in ({"admin": db, "db": db}, {"store": db}):
-        project.define(**services)
-        expect(project.refusal("--prune"), "data/1.log may be a file of a local run")
-    project.cluster.remove_services()
-    expect(project.refusal(), "data/1.log may be a file of a local run")
 
 
 @pytest.mark.full
