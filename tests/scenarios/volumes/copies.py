@@ -98,10 +98,13 @@ def test_a_volume_from_after_the_snapshot_is_named_and_not_pruned(cluster: Clust
     assert "later" in cluster.goatctl("volume", "prune", "--force")
 
 
-def test_the_volume_of_a_global_service_from_after_the_snapshot_is_not_pruned(cluster: Cluster, directory: Path) -> None:
+def test_the_volume_of_a_global_service_on_a_node_that_returns_late_is_not_pruned(cluster: Cluster, directory: Path) -> None:
+    late = next(worker for worker in WORKERS if worker != cluster.node_of("data"))
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
-    cluster.create_container_service("logs", ":", "--mount", "later:/data", "--mode", "global", "--constraint", "node.name==w1")
+    cluster.create_container_service("logs", ":", "--mount", "later:/data", "--mode", "global", "--constraint", f"node.name=={late}")
+    cluster.testcluster("kill", late, "--with-tasks")
     recover(cluster, directory / "snapshot")
+    cluster.repair()
     wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
     expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
 

@@ -188,9 +188,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 let is_diverged =
                     left_at_ms > 0 || (is_spare && apply.state.only_copy(&found.name).is_ok_and(is_other_life));
                 // Its service may have got it after the snapshot, and run with an earlier volume now.
-                // Global services and transfers record no use.
-                let is_recovering = apply.state.format() >= LIVES_FORMAT && apply.state.pending_restore().is_some();
-                let has_unknown_user = found.last_use.0 > 0 || (is_recovering && !is_path);
+                // The node may return long after the recovery, and global services and transfers record no use.
+                let has_unknown_user = !is_path && apply.state.format() >= LIVES_FORMAT;
                 Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row }
             }
             Some(Effect::Delete) => {
