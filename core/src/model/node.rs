@@ -218,6 +218,12 @@ impl Inventory {
         self.conditions.iter().all(|condition| condition == DISK_PRESSURE || !excludes(condition, spec))
     }
 
+    /// Whether the node is known to have the image. The list has room for only some: those in use, then the largest.
+    pub fn lists_image_of(&self, spec: &ServiceSpec) -> bool {
+        let reference = super::image::listed_reference(&spec.image_reference());
+        self.images.iter().any(|image| image.reference == reference)
+    }
+
     /// Whether both inventories are equal except for the free disk space.
     pub fn differs_only_in_free_disk(&self, other: &Self) -> bool {
         Self { disk_free_bytes: other.disk_free_bytes, ..self.clone() } == *other

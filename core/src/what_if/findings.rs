@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::model::has_image;
 use super::remedies::{self, ADD_MACHINE, Remedy};
 use super::{Effect, Prediction, ServiceEffect};
 use crate::model::text::{list, rough_duration};
@@ -194,8 +193,9 @@ impl Search<'_> {
 
     fn image(&self, spec: &ServiceSpec) -> Option<Finding> {
         let pushed = spec.pushed_digest().and_then(|digest| self.state.pushed_image(digest));
-        let has_it =
-            |node: &Node| has_image(node, spec) || pushed.is_some_and(|image| image.holders.contains(&node.id));
+        let has_it = |node: &Node| {
+            node.inventory.lists_image_of(spec) || pushed.is_some_and(|image| image.holders.contains(&node.id))
+        };
         let mut lost = self.prediction.loss.nodes.iter().filter_map(|id| self.state.node(*id));
         if spec.driver != Driver::Docker || !lost.any(has_it) || self.nodes_left().any(has_it) {
             return None;

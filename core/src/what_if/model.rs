@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::SAFETY_FORMAT;
-use crate::model::image::listed_reference;
 use crate::model::node::Node;
 use crate::model::transfer::{TransferChange, TransferPhase};
 use crate::model::{
@@ -196,7 +195,7 @@ impl Model {
         }
         let state = &self.state;
         let ready = || state.nodes().filter(|node| node.state == NodeState::Ready);
-        let has_image = |node: &Node| has_image(node, spec);
+        let has_image = |node: &Node| node.inventory.lists_image_of(spec);
         let pushed = spec.pushed_digest().and_then(|digest| state.pushed_image(digest));
         let lacks_image = match pushed {
             Some(image) => !image.holders.is_empty() && ready().all(|node| !image.holders.contains(&node.id)),
@@ -257,10 +256,4 @@ struct Obstacle {
     /// Whether another node may be better.
     has_remedy: bool,
     text: String,
-}
-
-/// Whether a node's inventory has the image of a spec.
-pub(super) fn has_image(node: &Node, spec: &ServiceSpec) -> bool {
-    let reference = listed_reference(&spec.image_reference());
-    node.inventory.images.iter().any(|image| image.reference == reference)
 }

@@ -99,17 +99,29 @@ fn the_earlier_image_returns_under_disk_pressure() {
 }
 
 #[test]
-fn a_task_restarts_with_its_volume_after_a_scale_down_under_disk_pressure() {
+fn a_task_returns_to_its_volume_under_disk_pressure_if_the_node_has_its_image() {
     let mounts = vec![data_mount("data")];
-    let mut leader =
-        Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), mounts, ..spec("web", 1) });
-    let node = leader.newest(WEB, 1).node.expect("placed");
-    condition(&mut leader, node, &["disk-pressure"]);
-    for replicas in [0, 1] {
-        leader.update(WEB, |now| now.mode = spec("web", replicas).mode);
+    let database = ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), mounts, ..spec("web", 1) };
+    for (is_removed, has_image) in [(false, true), (true, true), (false, false), (true, false)] {
+        let mut leader = Leader::running(1, database.clone());
+        let node = leader.newest(WEB, 1).node.expect("placed");
+        let image = ImageInfo { reference: IMAGE.into(), size_bytes: GIB, volumes: Vec::new() };
+        let images = if has_image { vec![image] } else { Vec::new() };
+        let inventory = Inventory { conditions: ["disk-pressure".into()].into(), images, ..roomy() };
+        leader.done(Action::UpdateInventory { node, inventory });
+        leader.update(WEB, |now| now.mode = spec("web", 0).mode);
         leader.run_workers_for(60_000, 10_000);
+        let service = if is_removed {
+            leader.done(Action::RemoveService { id: WEB });
+            leader.run_workers_for(60_000, 10_000);
+            leader.service(2, database.clone())
+        } else {
+            leader.update(WEB, |now| *now = ServiceSpec { command: vec!["changed".into()], ..database.clone() });
+            WEB
+        };
+        leader.run_workers_for(60_000, 10_000);
+        assert_eq!(leader.newest(service, 1).node, has_image.then_some(node), "{is_removed} {has_image}");
     }
-    assert_eq!(leader.newest(WEB, 1).node, Some(node));
 }
 
 #[test]

@@ -15,8 +15,8 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::id::mix;
 use crate::model::transfer::{Transfer, TransferPhase};
 use crate::model::{
-    Availability, Cause, Desired, FailureReason, Handover, Mode, NodeId, Task, TaskId, TaskLease, TaskState,
-    UpdateOrder, volume,
+    Availability, Cause, Desired, FailureReason, Handover, Mode, NodeId, ServiceSpec, Task, TaskId, TaskLease,
+    TaskState, UpdateOrder, volume,
 };
 use crate::state::apply::Apply;
 use crate::state::command::NewTask;
@@ -73,37 +73,32 @@ impl State {
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
     }
 
-    /// Returns the node on which the task's slot has run last, if the task may start there again despite disk pressure. Such a restart
+    /// Returns the node of the slot's last task, or else of its volume, if the task may start there despite disk pressure. Such a restart
     /// needs hardly any space. A successor waits unless its slot keeps failing, and a task that lacked space would only fail again.
     pub(crate) fn restarts_on(&self, task: &Task) -> Option<NodeId> {
-        let has_failed = self.last_start(task).is_some_and(|last| last.state == TaskState::Failed);
+        let last = self.last_start(task);
+        let has_failed = last.is_some_and(|last| last.state == TaskState::Failed);
         if self.format() < LIVES_FORMAT || (task.handover.is_some() && !has_failed) {
             return None;
         }
         let earlier = || self.tasks_of_slot(task.service, task.slot).rev().filter(|other| other.id != task.id);
-        let Some(before) = earlier().next() else { return self.node_of_scaled_down(task) };
-        if before.failure_reason() == Some(FailureReason::DiskFull) {
+        if earlier().next().and_then(Task::failure_reason) == Some(FailureReason::DiskFull) {
             return None;
         }
-        // The pull of another image would take the last space. A rollback returns to one that the node has had.
-        let image = |task: &Task| self.spec_of(task).map(|spec| spec.image_reference());
-        // A crash loop has pushed the tasks of that image out of the history.
-        let is_rollback = self.revisions(task.service).last().is_some_and(|it| it.restores.is_some());
-        let has_run = |node: &NodeId| {
-            is_rollback
-                || earlier().any(|it| it.node == Some(*node) && it.started_at_ms.is_some() && image(it) == image(task))
+        let spec = self.spec_of(task)?;
+        let node = self.node(last.and_then(|last| last.node).or_else(|| self.node_of_volumes(task, spec))?)?;
+        // A pull would take the last space. An ended container keeps its image, even if the node's list has no room for that.
+        let has_kept_image = |other: &Task| {
+            let image = self.spec_of(other).map(|spec| spec.image_reference());
+            other.node == Some(node.id) && other.started_at_ms.is_some() && image == Some(spec.image_reference())
         };
-        self.last_start(task)?.node.filter(has_run)
+        (node.inventory.lists_image_of(spec) || earlier().any(has_kept_image)).then_some(node.id)
     }
 
-    /// A scale-down deletes the tasks of a slot. Returns the node of its volume, if that was in use since the task's spec exists.
-    fn node_of_scaled_down(&self, task: &Task) -> Option<NodeId> {
-        let spec = self.spec_of(task)?;
-        let names = volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None));
-        names
-            .filter_map(|name| self.only_copy(&name).ok())
-            .find(|row| row.last_use > task.spec_version)
-            .map(|row| row.node)
+    /// A scale-down or a removal deletes the tasks of a slot, and leaves its volumes.
+    fn node_of_volumes(&self, task: &Task, spec: &ServiceSpec) -> Option<NodeId> {
+        let mut names = volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None));
+        names.find_map(|name| self.only_copy(&name).ok()).map(|row| row.node)
     }
 
     /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
