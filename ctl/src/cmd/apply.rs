@@ -72,7 +72,8 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let (mut current, mut resolver) = (current_services(context).await?, ImageResolver::new(&context.client));
     let builds = Builds::plan(context, &mut stack, &current, &args).await?;
     let files = choose_files(context, &mut stack, args.force).await?;
-    let mut planned = make_plan(&stack, &current, &args, &mut resolver).await?;
+    let mut findings = Findings::default();
+    let mut planned = make_plan(&stack, &current, &args, &mut resolver, &mut findings).await?;
     writers::check(context, &planned, &current).await?;
     resolver.report();
     if args.resolve_image == ResolveImages::Changed {
@@ -80,7 +81,6 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let specs: Vec<_> = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref()).collect();
     let networks: Vec<_> = network::missing(context, &stack.networks).await?.into_iter().cloned().collect();
-    let mut findings = Findings::default();
     let volumes = data::find(context, &stack, &specs, &mut findings).await?;
     data::check_global(&context.client, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
@@ -98,7 +98,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !args.dry_run && builds.names().next().is_some() {
         builds.run(context, &mut stack, is_quiet).await?;
         current = current_services(context).await?;
-        planned = make_plan(&stack, &current, &args, &mut resolver).await?;
+        planned = make_plan(&stack, &current, &args, &mut resolver, &mut findings).await?;
         // The images have changed, and other clients may have changed services meanwhile.
         check_data(context, &stack, &planned, &current, &additions.volumes, &mut findings).await?;
         findings.report(args.force)?;
@@ -133,7 +133,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         }
         // Services that are applied already are unchanged now.
         let current = current_services(context).await?;
-        remaining = make_plan(&stack, &current, &args, &mut resolver).await?;
+        remaining = make_plan(&stack, &current, &args, &mut resolver, &mut findings).await?;
         check_data(context, &stack, &remaining, &current, &additions.volumes, &mut findings).await?;
         findings.report(args.force).map_err(|refusal| after_conflict(refusal, &progress.applied))?;
     }
@@ -197,6 +197,7 @@ async fn make_plan(
     current: &[CurrentService],
     args: &ApplyArgs,
     resolver: &mut ImageResolver<'_>,
+    findings: &mut Findings,
 ) -> Result<Vec<PlannedService>, Failure> {
     let mut stack = stack.clone();
     pin_stack(resolver, &mut stack, current, args.resolve_image).await?;
@@ -207,7 +208,7 @@ async fn make_plan(
     if !args.wait.wait.detach {
         let steps = renames::put_steps_first(&mut planned, current);
         writers::follow_earlier_writers(&mut planned, current, &steps);
-        fill_order::follow_fillers(&mut planned, current, &stack.created_volumes);
+        fill_order::follow_fillers(&mut planned, current, &stack.created_volumes, findings);
         renames::delay_removals(&mut planned, current);
         if !args.force {
             renames::follow_present_heirs(&mut planned, current);

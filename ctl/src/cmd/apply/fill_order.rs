@@ -6,14 +6,19 @@ use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 use goat_core::service_restore::CurrentService;
 
+use super::findings::Findings;
 use crate::compose::DependencyCondition;
 use crate::compose::plan::{Effect, PlannedService, current_spec, split_by_dependencies};
-use crate::exit::print_stderr;
 
 /// Lets a new service wait for those of its dependencies whose volume it reads, as a web server reads the files of its application.
-pub(super) fn follow_fillers(planned: &mut [PlannedService], current: &[CurrentService], created: &BTreeSet<String>) {
+pub(super) fn follow_fillers(
+    planned: &mut [PlannedService],
+    current: &[CurrentService],
+    created: &BTreeSet<String>,
+    findings: &mut Findings,
+) {
     for at in 0..planned.len() {
-        for filler in fillers_of(&planned[at], planned, current, created) {
+        for filler in fillers_of(&planned[at], planned, current, created, findings) {
             if planned.iter().any(|it| it.name == filler && it.change.is_some()) {
                 planned[at].fillers.push(filler);
             } else {
@@ -28,6 +33,7 @@ fn fillers_of(
     planned: &[PlannedService],
     current: &[CurrentService],
     created: &BTreeSet<String>,
+    findings: &mut Findings,
 ) -> Vec<String> {
     let Some(reader) = service.new_spec().filter(|_| service.effect == Effect::Created) else { return Vec::new() };
     let dependencies = all_dependencies(service, planned);
@@ -42,8 +48,8 @@ fn fillers_of(
         if other.change.is_none() || (can_follow(reader, writer, current) && !has_removal) {
             fillers.push(other.name.clone());
         } else {
-            print_stderr(&format!(
-                "warning: the image of {0} may fill the new volume {volume} before that of {1}; add `nocopy` to the mount of {0}",
+            findings.warn(format!(
+                "the image of {0} may fill the new volume {volume} before that of {1}; add `nocopy` to the mount of {0}",
                 reader.name, writer.name
             ));
         }
