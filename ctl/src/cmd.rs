@@ -15,6 +15,7 @@ mod data_directory;
 pub mod debug;
 pub mod docker_context;
 pub mod docker_socket;
+mod ending_tasks;
 pub mod events;
 pub mod exec;
 pub mod file;

@@ -381,25 +381,6 @@ fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLos
     ImageDataLoss { text, remedy }
 }
 
-/// Warns about the [`lost_paths`] of a service of which some or all tasks will end.
-pub fn warn_about_lost_paths(nodes: &[Node], spec: &ServiceSpec) {
-    let name = &spec.name;
-    for path in lost_paths(nodes, spec) {
-        print_stderr(&format!(
-            "warning: each task of {name} that ends loses its data in {path:?}, where only its image declares a volume"
-        ));
-    }
-}
-
-/// Warns about the data that ends with surplus tasks. The change that follows reports failures of the managers.
-pub async fn warn_about_scale_down(client: &Client, before: &ServiceSpec, replicas: u32) {
-    if replicas < before.replicas()
-        && let Ok(reply) = client.list_nodes(None).await
-    {
-        warn_about_lost_paths(&reply.nodes, before);
-    }
-}
-
 pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
     spec.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(target))
 }

@@ -1,21 +1,20 @@
 //! `service rm`: requests the removal of all given services, then waits for all of them.
 
-use goat_proto::v1::{RemoveServiceRequest, Service, ServiceReply};
+use goat_proto::v1::{RemoveServiceRequest, ServiceReply};
 use serde_json::json;
 
-use super::changed_mounts::{has_tasks, warn_about_lost_paths};
+use super::ending_tasks::warn_about_removals;
 use super::service::name_or_reference;
 use crate::cli::WaitFlags;
-use crate::client::{Client, Control, new_request_id};
+use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, fail_with_last};
-use crate::rows::{name_of, spec_of};
 use crate::wait::{RemovalWait, WaitOutcome, wait};
 
 /// Requests all removals before it waits for the first. Ctrl-C ends the wait for all services. Continues after a
 /// failure and reports all failures at the end.
 pub async fn rm(context: &CommandContext, references: Vec<String>, flags: &WaitFlags) -> Result<(), Failure> {
-    warn_about_image_volumes(&context.client, &references).await;
+    warn_about_removals(&context.client, &references).await;
     let (mut failures, mut accepted) = (Vec::new(), Vec::new());
     for reference in references {
         match ask_to_remove(context, &reference, flags).await {
@@ -46,19 +45,6 @@ pub async fn rm(context: &CommandContext, references: Vec<String>, flags: &WaitF
         context.out.json(&removed)?;
     }
     fail_with_last(failures)
-}
-
-/// The removals that follow report failures of the managers.
-async fn warn_about_image_volumes(client: &Client, references: &[String]) {
-    let Ok(listed) = client.list_services(None).await else { return };
-    let is_named = |service: &&Service| references.iter().any(|it| *it == service.id || it == name_of(service));
-    let specs = listed.services.iter().filter(is_named).filter_map(|service| spec_of(service.spec.as_ref()).ok());
-    let specs: Vec<_> = specs.filter(|spec| has_tasks(spec) && !spec.runs_once()).collect();
-    if !specs.is_empty()
-        && let Ok(reply) = client.list_nodes(None).await
-    {
-        specs.iter().for_each(|spec| warn_about_lost_paths(&reply.nodes, spec));
-    }
 }
 
 async fn ask_to_remove(context: &CommandContext, reference: &str, flags: &WaitFlags) -> Result<ServiceReply, Failure> {

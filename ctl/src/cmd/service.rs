@@ -6,7 +6,7 @@ use goat_proto::v1::{CreateServiceRequest, GetServiceRequest, ScaleServiceReques
 
 use super::apply::sent_files;
 use super::images::ImageResolver;
-use super::{changed_mounts, last_output, run_args, second_writers};
+use super::{changed_mounts, ending_tasks, last_output, run_args, second_writers};
 use crate::cli::{ConvergeFlags, ListFlags, ReadFlags, RunArgs};
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -67,7 +67,7 @@ pub async fn scale(
         Err(_) => None,
     };
     if let Some(before) = &before {
-        changed_mounts::warn_about_scale_down(&context.client, before, replicas).await;
+        ending_tasks::warn_about_scale_down(&context.client, before, replicas).await;
     }
     let request = ScaleServiceRequest { request_id: new_request_id(), reference: reference.clone(), replicas };
     let reply = context.client.unary(request, Control::scale_service).await.map_err(with_option_names)?;

@@ -13,6 +13,7 @@ use goat_proto::v1::{
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::ending_tasks::warn_about_stop;
 use super::service::wait_until_converged;
 use crate::cli::{ConvergeFlags, ListTasksArgs, ReadFlags};
 use crate::client::{Control, is_connection_lost, new_request_id};
@@ -160,7 +161,8 @@ pub(super) fn advance(request: &mut TaskLogsRequest, chunk: &LogChunk, prefix: &
 }
 
 pub async fn stop_task(context: &CommandContext, reference: String) -> Result<(), Failure> {
-    request_stop(context, reference.clone(), false).await?;
+    let reply = request_stop(context, reference.clone(), false).await?;
+    warn_about_stop(&context.client, &reply.id).await;
     context.out.line(format_args!("{reference} is being stopped"))
 }
 
@@ -168,6 +170,7 @@ pub async fn stop_task(context: &CommandContext, reference: String) -> Result<()
 pub async fn restart(context: &CommandContext, reference: String, flags: &ConvergeFlags) -> Result<(), Failure> {
     let request = StopTaskRequest { request_id: new_request_id(), reference, moved: true, restart: true };
     let reply = context.client.unary(request, Control::stop_task).await?;
+    warn_about_stop(&context.client, &reply.id).await;
     super::service::converge(context, &reply, &reply.name, (ChangeKind::Scale, flags)).await
 }
 

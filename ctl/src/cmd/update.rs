@@ -15,6 +15,7 @@ use tonic::Code;
 use super::bypassed_volumes;
 use super::changed_mounts::{self, KnownData};
 use super::confirmation;
+use super::ending_tasks;
 use super::images::ImageResolver;
 use super::second_writers;
 use super::service::{converge, get, wait_for_completion};
@@ -180,7 +181,7 @@ async fn update_with_retries(
                 return Err(Failure::failed("nothing was changed: not confirmed"));
             }
             changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
-            changed_mounts::warn_about_scale_down(&context.client, &old, new.replicas()).await;
+            ending_tasks::warn_about_scale_down(&context.client, &old, new.replicas()).await;
         }
         if let Some(reply) = try_update(context, reference, (before.version, &wanted), patch.force, message).await? {
             return Ok((before, wanted, reply));

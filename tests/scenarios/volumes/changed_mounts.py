@@ -254,6 +254,7 @@ def test_a_removal_names_the_volume_of_an_image(cluster: Cluster, project: Proje
     project.apply()
     project.write({"web": service()})
     wait_until("the plan names the loss", lambda: 'deletes its data in "/data"' in project.apply("--prune", "--dry-run"))
+    expect(cluster.attempt("task", "stop", f"{project.name}-db.1").stderr, 'loses its data in "/data"')
     expect(cluster.attempt("stack", "rm", project.name).stderr, 'loses its data in "/data"')
 
 

@@ -8,7 +8,8 @@ use goat_core::state::command::ServiceChange;
 
 use super::risks::ClusterView;
 use crate::client::Client;
-use crate::cmd::changed_mounts::{has_tasks, warn_about_lost_paths};
+use crate::cmd::changed_mounts::has_tasks;
+use crate::cmd::ending_tasks::warn_about_lost_paths;
 use crate::exit::print_stderr;
 use crate::wait::{CompletionWait, PollResult, ProgressDisplay, WaitCondition};
 
