@@ -5,8 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import Cluster, docker_cluster
+from support.cluster import Cluster
 from support.programs import expect, run
+from support.projects import project_cluster
 from support.sent_project import Project, service
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("git")]
@@ -14,7 +15,7 @@ pytestmark = [pytest.mark.docker, pytest.mark.requires("git")]
 
 @pytest.fixture(scope="module")
 def shared_cluster(programs: Path) -> Iterator[Cluster]:
-    with docker_cluster(programs) as cluster:
+    with project_cluster(programs) as cluster:
         yield cluster
 
 

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import Cluster, docker_cluster
+from support.cluster import Cluster
 from support.programs import TIMEOUT_SECONDS, expect, run
+from support.projects import project_cluster
 from support.restic import PASSWORD, locks, restic
 from support.sample_data import (
     add_odd_files,
@@ -28,7 +29,7 @@ LOAD = "sh -c 'cat >/data/db'"
 
 @pytest.fixture(scope="module")
 def shared_cluster(programs: Path) -> Iterator[Cluster]:
-    with docker_cluster(programs) as cluster:
+    with project_cluster(programs) as cluster:
         cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
         yield cluster
 

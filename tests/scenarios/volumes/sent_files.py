@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support.cluster import Cluster, docker_cluster
+from support.cluster import Cluster
 from support.programs import expect
+from support.projects import project_cluster
 from support.sample_data import other_than
 from support.sent_project import IDLE, Project, service, step
 from support.waiting import wait_until
@@ -22,7 +23,7 @@ pytestmark = pytest.mark.docker
 
 @pytest.fixture(scope="module")
 def shared_cluster(programs: Path) -> Iterator[Cluster]:
-    with docker_cluster(programs) as cluster:
+    with project_cluster(programs) as cluster:
         yield cluster
 
 
