@@ -29,7 +29,8 @@ from runner import HEADER, Result, log_of, reasons, run_job, run_jobs
 BUILD_LIMIT_MINUTES = 90
 # The tests have no route to a mirror.
 DOWNLOADS = {
-    "download/docker": ["tests/tools/with-docker", "unstable", "true"],
+    "download/docker-trixie": ["tests/tools/with-docker", "trixie", "true"],
+    "download/docker-unstable": ["tests/tools/with-docker", "unstable", "true"],
     "download/compose": ["tests/tools/conda", "docker-compose", "install"],
     "download/site": ["tests/tools/site"],
 }

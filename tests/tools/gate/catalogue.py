@@ -10,6 +10,7 @@ from job import BUILT, PYTHON, ROOT, Job, Need, Network, output_of
 
 BUILD = "tests/tools/build"
 PYTEST = [PYTHON, "-m", "pytest", "-c", "tests/pytest.ini"]
+OF_GATE = "not full and not benchmark"
 TESTCLUSTER = str(BUILT / "testcluster")
 # A job of the lowest priority may have to wait for all others.
 REST_LIMIT_MINUTES = 75
@@ -31,6 +32,12 @@ NEEDS = {
     "scenarios/dashboard/pages": Need.ONE_CORE,
     "scenarios/manual/commands": Need.ONE_CORE,
     "manager/manager": Need.ONE_CORE,
+}
+# These scenarios send many files through Docker. Debian 12's daemon starts a copy of itself for each archive, and that of Debian 13
+# does not. `full` also runs them with the machine's daemon.
+WITH_TRIXIE = {
+    f"scenarios/volumes/{file}"
+    for file in ("borrowed_files", "changed_mounts", "first_fills", "ignored_files", "renames", "sent_files", "shared_files")
 }
 # Tests that put a cluster under load.
 LOAD_TESTS = {
@@ -153,6 +160,16 @@ def with_docker(release: str, job: Job) -> Job:
     return replace(job, name=f"docker-{release}/{job.name}", command=command, rotation=None)
 
 
+def economical(scenario: Job) -> Job:
+    """Spares a file of scenarios the processor time that other programs would spend on the same work again and again."""
+    command = scenario.command
+    if scenario.is_below("scenarios/volumes"):
+        command = [str(ROOT / "tests/tools/with-light-keys"), *command]
+    if scenario.name in WITH_TRIXIE:
+        command = [str(ROOT / "tests/tools/with-docker"), "trixie", *command]
+    return replace(scenario, command=command)
+
+
 def simulation(first: int) -> Job:
     command = [str(BUILT / "goat-simulator"), "--runs", str(SEEDS.step), "--from", str(first)]
     return Job(f"simulator/from-{first}", command, Need.REST, rotation="seeds")
@@ -169,7 +186,7 @@ def gate_jobs() -> list[Job]:
     """Returns all jobs of the gate, with all of each rotation."""
     jobs = [
         *(job for program in test_programs() for job in split(program)),
-        *scenarios("not full and not benchmark"),
+        *map(economical, scenarios(OF_GATE)),
         *map(drill, drill_names()),
         with_docker("unstable", replace(drill("network-names"), need=Need.HALF_CORE)),
         *map(simulation, SEEDS),
@@ -177,7 +194,7 @@ def gate_jobs() -> list[Job]:
         Job("reference", ["docs/generator/generate.py", str(BUILT), "--check"], Need.REST),
         Job("gate", [*PYTEST, "-o", "pythonpath=tools/gate", "tests/tools/gate/checks.py"], sources=("tests/tools/gate/",)),
     ]
-    named = {*NEEDS, *LOAD_TESTS, *(f"drill/{name}" for name in [*DRILLS, *SHORT_DRILLS, *DRILL_OPTIONS])}
+    named = {*NEEDS, *WITH_TRIXIE, *LOAD_TESTS, *(f"drill/{name}" for name in [*DRILLS, *SHORT_DRILLS, *DRILL_OPTIONS])}
     if missing := named - {job.name for job in jobs}:
         raise SystemExit(f"tests/tools/gate/catalogue.py names jobs that do not exist: {', '.join(sorted(missing))}")
     return [classified(job) for job in jobs]

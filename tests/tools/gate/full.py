@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from catalogue import drill, drill_names, scenarios, with_docker
+from catalogue import OF_GATE, WITH_TRIXIE, drill, drill_names, scenarios, with_docker
 from cores import CORES
 from job import BUILT, TARGET, Job, Need, Network, output_of
 
@@ -66,9 +66,8 @@ def drills(gate: Sequence[Job]) -> list[Job]:
 def dockers(gate: Sequence[Job]) -> list[Job]:
     tests = [job for job in gate if job.is_below("tests/harm") or job.is_below("worker/docker")]
     tests += [drill(name) for name in drill_names() if re.match("(docker|network|registry)-", name)]
-    # The tests have no route to a mirror.
-    jobs = [alone(f"dockers/download-{release}", "tests/tools/with-docker", release, "true") for release in ("trixie", "unstable")]
-    jobs += [with_docker(release, job) for release in DOCKER_RELEASES for job in tests]
+    jobs = [with_docker(release, job) for release in DOCKER_RELEASES for job in tests]
+    jobs += [replace(job, name=f"docker-machine/{job.name}") for job in scenarios(OF_GATE) if job.name in WITH_TRIXIE]
     return jobs + [with_docker("unstable+upgrade", drill(name)) for name in ("docker-restart", "network-repair")]
 
 

@@ -49,6 +49,9 @@ def launch(job: Job, time_file: str) -> tuple[list[str], dict[str, str]]:
     if job.need is Need.REST:
         command += [sys.executable, str(Path(__file__).with_name("idle.py"))]
     environment = os.environ | {"GOAT_TEST_CORES_RESERVED": "1", "GOAT_PROGRAMS": str(BUILT)}
+    # Docker's daemon starts copies of itself, and each would collect garbage while it initialises. Benchmarks keep Go's default.
+    if not job.is_report:
+        environment["GOGC"] = "400"
     # tests/run sets this if it has started a daemon.
     daemon = environment.pop("GOAT_TEST_DOCKER_PID", "")
     if daemon and job.network is Network.TESTS:
