@@ -187,7 +187,7 @@ pub async fn provide_images(layout: &Layout, binaries: &Path) -> Result<(), Erro
 /// Ends everything that the daemons left: containers, shims and network namespaces. The daemons themselves must already
 /// be dead. Mounts remain until `volumes::unmount_all`.
 pub async fn kill_all_leftovers(layout: &Layout) {
-    if !layout.has_daemons {
+    if !layout.has_daemons || is_subnet_reused(layout) {
         return;
     }
     kill_leftovers(layout, 1..=layout.workers).await;
@@ -199,7 +199,7 @@ pub async fn kill_all_leftovers(layout: &Layout) {
 }
 
 /// Whether a cluster in another directory runs daemons under the names that this ended one has had.
-pub fn is_subnet_reused(ended: &Layout) -> bool {
+fn is_subnet_reused(ended: &Layout) -> bool {
     let name = namespace(ended, 1);
     let dir = format!("{}/", ended.dir.display());
     command_lines().iter().any(|(pid, args)| {

@@ -125,9 +125,7 @@ async fn end_leftovers(dir: &Path) -> Result<bool, Error> {
     let left = Layout { dir: dir.to_owned(), ..left };
     if left.has_daemons {
         // The daemons were killed above; their containers are ended the same way.
-        if !daemons::is_subnet_reused(&left) {
-            daemons::kill_all_leftovers(&left).await;
-        }
+        daemons::kill_all_leftovers(&left).await;
     } else {
         leftovers::remove_all(&left).await?;
         echo::release_image(&left).await?;
