@@ -29,6 +29,7 @@ pub mod manager;
 pub mod network;
 pub mod node;
 pub mod node_removal;
+mod packer;
 pub mod ps;
 pub mod raft;
 pub mod registry;

@@ -11,6 +11,7 @@ use futures::stream;
 use goat_proto::v1::{ArchivePart, CopyFromRequest, CopyToRequest};
 use rustix::io::Errno;
 
+use super::packer::{Packer, named};
 use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
 use crate::command_context::CommandContext;
 use crate::exit::Exit;
@@ -154,7 +155,8 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
         dir = linked.parent().unwrap_or(linked);
         name = Path::new(linked.file_name().unwrap_or_default());
     }
-    extract(client, task, &dir.to_string_lossy(), pack(&source, name).map_err(failed(from))?).await
+    let archive = pack(&source, name).map_err(|error| Failure::failed(error.to_string()))?;
+    extract(client, task, &dir.to_string_lossy(), archive).await
 }
 
 /// Returns the path without links, unless it leads nowhere. Refuses a pipe, whose content would not be copied.
@@ -185,11 +187,9 @@ async fn extract(
 }
 
 fn pack(from: &Path, name: &Path) -> io::Result<File> {
-    let mut builder = tar::Builder::new(tempfile::tempfile()?);
-    builder.follow_symlinks(false);
-    builder.sparse(false);
-    if from.is_dir() { builder.append_dir_all(name, from) } else { builder.append_path_with_name(from, name) }?;
-    let mut archive = builder.into_inner()?;
+    let mut packer = Packer::new(tempfile::tempfile()?, from.to_owned(), None);
+    packer.add(from, name, &from.symlink_metadata().map_err(named(from))?)?;
+    let mut archive = packer.finish()?;
     archive.rewind()?;
     Ok(archive)
 }

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, Cluster, docker_cluster
-from support.programs import attempt, environment_with, expect
+from support.programs import attempt, environment_with, expect, started
 from support.projects import Project, service
 from support.waiting import wait_until
 
@@ -101,6 +101,19 @@ def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Pat
     expect(cluster.refusal("cp", directory / "dump", "db.1:/scratch/kept/../dump"), 'in the tmpfs at "/scratch"')
     cluster.goatctl("cp", directory / "dump", "db.1:/scratch/kept/dump")
     assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"
+
+
+def test_a_copy_of_a_growing_file_fails_and_changes_nothing(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    (directory / "files").mkdir()
+    growing = directory / "files/rows"
+    with growing.open("wb") as rows:
+        rows.truncate(LARGE_BYTES)
+    grow = 'while truncate --size +4K "$0"; do :; done'
+    with started("sh", "-c", grow, growing, log=directory / "log"):
+        wait_until("the file grows", lambda: growing.stat().st_size > LARGE_BYTES)
+        expect(cluster.refusal("cp", growing.parent, "db.1:/data"), f"{growing} has changed while it was read")
+    assert cluster.goatctl("exec", "db.1", "ls", "/data") == ""
 
 
 def freeze_during_copy(copy: subprocess.Popen[bytes], log: Path) -> None:

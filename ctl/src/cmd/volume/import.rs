@@ -1,17 +1,14 @@
 //! `volume import`: starts the transfer, and sends a tar archive to its node while a thread reads the files.
 
-use std::collections::{BTreeSet, HashMap};
-use std::ffi::OsString;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use goat_proto::operations::END_OF_IMPORT;
 use goat_proto::v1::{CancelTransferRequest, ImportVolumeRequest, Transfer, UploadVolumeRequest};
-use tar::{Archive, Builder, Entry, EntryType, Header};
+use tar::{Archive, Entry};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -19,8 +16,8 @@ use super::{backup, gzip, restore, set_aside, steps, transfer};
 use crate::cli::VolumeImportArgs;
 use crate::client::{NodeOperationsClient, TransfersClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::cmd::copy::sync_file_system;
+use crate::cmd::packer::{Packer, named};
 use crate::command_context::CommandContext;
-use crate::compose::archive::append_symlink;
 use crate::exit::{Failure, print_stderr};
 
 /// Parts that are read ahead.
@@ -103,10 +100,6 @@ async fn finish(context: &CommandContext, started: Transfer, args: &VolumeImport
     transfer::finish(context, started, flags).await
 }
 
-fn named(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
 fn read_block(input: impl Read) -> io::Result<Vec<u8>> {
     let mut block = Vec::new();
     input.take(BLOCK_BYTES).read_to_end(&mut block)?;
@@ -157,16 +150,10 @@ impl Source {
                 let began = SystemTime::now();
                 std::thread::sleep(FILE_CLOCK_LAG);
                 let _ = File::open(&root).and_then(|dir| sync_file_system(&dir));
-                let mut packer = Packer {
-                    archive: Builder::new(&mut output),
-                    root: root.canonicalize().map_err(named(&root))?,
-                    owner,
-                    first_names: HashMap::new(),
-                    versions: Vec::new(),
-                };
+                let mut packer = Packer::new(&mut output, root.canonicalize().map_err(named(&root))?, owner);
                 packer.add(&root, Path::new("."), &root.metadata().map_err(named(&root))?)?;
                 packer.check_is_unchanged(began)?;
-                packer.archive.finish()?;
+                packer.finish()?;
             }
         }
         output.write_all(END_OF_IMPORT)?;
@@ -301,107 +288,6 @@ impl<R: Read, W: Write> Read for Tee<R, W> {
     }
 }
 
-/// The state in which a path was packed.
-enum Version {
-    /// Its names. Some file systems have no steady time for a directory.
-    Directory(BTreeSet<OsString>),
-    File {
-        bytes: u64,
-        modified: SystemTime,
-    },
-}
-
-fn names_in(dir: &Path) -> io::Result<BTreeSet<OsString>> {
-    dir.read_dir()?.map(|entry| Ok(entry?.file_name())).collect()
-}
-
-fn changed(path: &Path) -> io::Error {
-    io::Error::other(format!("{} has changed while it was read; stop its writer first", path.display()))
-}
-
-struct Packer<W: Write> {
-    archive: Builder<W>,
-    /// The imported directory, by a path without links.
-    root: PathBuf,
-    owner: Option<(u32, u32)>,
-    /// The first name of each file that has several, by its device and its inode.
-    first_names: HashMap<(u64, u64), PathBuf>,
-    versions: Vec<(PathBuf, Version)>,
-}
-
-impl<W: Write> Packer<W> {
-    /// The archive lacks data that has moved from a path that was not yet read to one that was.
-    fn check_is_unchanged(&self, began: SystemTime) -> io::Result<()> {
-        for (path, version) in &self.versions {
-            let is_unchanged = match version {
-                Version::Directory(names) => names_in(path).map_err(named(path))? == *names,
-                Version::File { bytes, modified } => {
-                    let found = path.metadata().map_err(named(path))?;
-                    let is_new = (began..=SystemTime::now()).contains(modified);
-                    found.len() == *bytes && found.modified()? == *modified && !is_new
-                }
-            };
-            if !is_unchanged {
-                return Err(changed(path));
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds a file, a link, or a directory with all that it contains. Follows no link.
-    fn add(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<()> {
-        let mut header = Header::new_gnu();
-        header.set_metadata(found);
-        // The header has no room for a time before 1970.
-        header.set_mtime(found.mtime().try_into().unwrap_or(0));
-        if let Some((user, group)) = self.owner {
-            header.set_uid(user.into());
-            header.set_gid(group.into());
-        }
-        if found.is_dir() {
-            self.archive.append_data(&mut header, name, io::empty())?;
-            let names = names_in(path).map_err(named(path))?;
-            self.versions.push((path.to_owned(), Version::Directory(names.clone())));
-            for child in names {
-                let inner = path.join(&child);
-                // Only a long name would keep its `./`, and tar would then set the time of its directory too early.
-                let inner_name = name.strip_prefix(".").unwrap_or(name).join(child);
-                self.add(&inner, &inner_name, &inner.symlink_metadata().map_err(named(&inner))?)?;
-            }
-        } else if found.is_symlink() {
-            let target = path.read_link().map_err(named(path))?;
-            if let Ok(real) = path.canonicalize()
-                && real.is_dir()
-                && !real.starts_with(&self.root)
-            {
-                print_stderr(&format!(
-                    "warning: {} is imported as a link, without the files of {}",
-                    path.display(),
-                    real.display()
-                ));
-            }
-            append_symlink(&mut self.archive, &mut header, name, target.as_os_str().as_encoded_bytes())?;
-        } else if !found.is_file() {
-            print_stderr(&format!("warning: {} is a socket, a pipe or a device, and is left out", path.display()));
-        } else if let Some(first) = self.first_names.get(&(found.dev(), found.ino())) {
-            header.set_entry_type(EntryType::Link);
-            header.set_size(0);
-            self.archive.append_link(&mut header, name, first)?;
-        } else {
-            let mut content = File::open(path).map_err(named(path))?.take(found.len());
-            self.archive.append_data(&mut header, name, &mut content).map_err(named(path))?;
-            if content.limit() > 0 || content.get_ref().metadata()?.modified()? != found.modified()? {
-                return Err(changed(path));
-            }
-            self.versions.push((path.to_owned(), Version::File { bytes: found.len(), modified: found.modified()? }));
-            if found.nlink() > 1 {
-                self.first_names.insert((found.dev(), found.ino()), name.to_owned());
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Passes what is written to the upload.
 struct PartSender(mpsc::Sender<Bytes>);
 
@@ -419,6 +305,8 @@ impl Write for PartSender {
 
 #[cfg(test)]
 mod tests {
+    use tar::{Builder, EntryType, Header};
+
     use super::*;
 
     #[test]
@@ -446,30 +334,6 @@ mod tests {
         header.set_cksum();
         let error = copy_archive(&header.as_bytes()[..], io::sink()).expect_err("it is too large");
         assert!(error.to_string().contains("without `tar -g`"), "{error}");
-    }
-
-    #[test]
-    fn a_change_of_what_was_already_read_fails_the_import() {
-        for name in ["old", "new"] {
-            let dir = tempfile::tempdir().expect("created");
-            std::fs::write(dir.path().join("old"), "").expect("written");
-            let mut packer = Packer {
-                archive: Builder::new(io::sink()),
-                root: dir.path().into(),
-                owner: None,
-                first_names: HashMap::new(),
-                versions: Vec::new(),
-            };
-            packer.add(dir.path(), Path::new("."), &dir.path().metadata().expect("found")).expect("packed");
-            assert!(packer.check_is_unchanged(SystemTime::UNIX_EPOCH).is_err(), "a file is newer than the import");
-            packer.check_is_unchanged(SystemTime::now()).expect("nothing has changed");
-            std::fs::write(dir.path().join(name), "mail").expect("written");
-            assert!(
-                packer
-                    .check_is_unchanged(SystemTime::now())
-                    .is_err_and(|error| error.to_string().contains("has changed"))
-            );
-        }
     }
 
     #[test]
