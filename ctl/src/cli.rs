@@ -78,7 +78,7 @@ pub enum Command {
     Cp {
         /// TASK:PATH, or a local path
         source: String,
-        /// A local path, or TASK:PATH. The source is copied into it if it is a directory
+        /// A local path, or TASK:PATH. The source is copied into it if it is a directory. `-` writes a tar archive to standard output
         destination: String,
     },
     /// Show the CPU, memory, disk and network use of running tasks

@@ -3,7 +3,7 @@
 mod task_paths;
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -27,6 +27,7 @@ pub(super) const SAME_NAME: &str = "this file system takes it for another name, 
 
 pub async fn copy(context: &CommandContext, source: &str, destination: &str) -> Result<(), Failure> {
     match (remote(source), remote(destination)) {
+        (Some((task, path)), None) if destination == "-" => print_archive(context, task, path).await,
         (Some((task, path)), None) => download(&context.client, task, path, Path::new(destination)).await,
         (None, Some((task, path))) => upload(&context.client, Path::new(source), task, path).await,
         _ => Err(Failure::usage("exactly one of the two paths must be TASK:PATH")
@@ -43,6 +44,22 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("{}: {error}", path.display()))
 }
 
+fn request_for(task: &str, path: &str) -> CopyFromRequest {
+    // With a final slash, Docker follows a link.
+    let path = path.strip_suffix("/.").map_or_else(|| path.to_owned(), |dir| format!("{dir}/"));
+    CopyFromRequest { task: task.into(), path }
+}
+
+async fn print_archive(context: &CommandContext, task: &str, path: &str) -> Result<(), Failure> {
+    if io::stdout().is_terminal() {
+        return Err(Failure::usage("an archive is not written to a terminal").with_hint("name a path, or add a pipe"));
+    }
+    check_is_reachable(&context.client, task, path).await?;
+    // An archive is of no use if its reader has ended early.
+    let write = |part: ArchivePart| context.out.bytes(&part.data).map_err(|failure| Failure::failed(failure.message));
+    context.client.download(request_for(task, path), TaskOperationsClient::copy_from, write).await.map(drop)
+}
+
 async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<(), Failure> {
     check_is_reachable(client, task, path).await?;
     let name =
@@ -51,11 +68,8 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     // The node decides what the archive contains, so only the requested name leaves this directory.
     let staging = tempfile::TempDir::with_prefix_in(PARTIAL, to.parent().unwrap_or(to)).map_err(failed(to))?;
     let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
-    // With a final slash, Docker follows a link.
-    let source = path.strip_suffix("/.").map_or_else(|| path.to_owned(), |dir| format!("{dir}/"));
-    let request = CopyFromRequest { task: task.into(), path: source };
     let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
-    client.download(request, TaskOperationsClient::copy_from, store).await?;
+    client.download(request_for(task, path), TaskOperationsClient::copy_from, store).await?;
     archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
     let unpacked = staging.path().join(name);
     if let Ok(target) = unpacked.read_link() {
@@ -71,12 +85,18 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     publish(&archive, || move_into_place(&unpacked, to)).map_err(failed(to))
 }
 
-/// Refuses to replace a link or a device. A link is not followed, since an earlier copy from a task may have made it.
+/// Refuses to replace a link or a device, at any depth. A link is not followed, since an earlier copy from a task may have made it.
 fn check_destination(unpacked: &Path, to: &Path) -> Result<(), Failure> {
     match to.symlink_metadata() {
         Ok(found) if !(found.is_file() || found.is_dir() || (found.is_symlink() && unpacked.is_symlink())) => {
             Err(Failure::failed(format!("{} is a link or a device, and is not replaced", to.display()))
                 .with_hint("name the file behind it; for standard output, use `goatctl exec TASK cat FILE`"))
+        }
+        Ok(found) if found.is_dir() && unpacked.is_dir() && !unpacked.is_symlink() => {
+            unpacked.read_dir().map_err(failed(to))?.try_for_each(|entry| {
+                let entry = entry.map_err(failed(to))?;
+                check_destination(&entry.path(), &to.join(entry.file_name()))
+            })
         }
         _ => Ok(()),
     }

@@ -97,10 +97,17 @@ def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Pat
     cluster.create_container_service("db", ":", "--mount", "type=tmpfs,target=/scratch", "--mount", "data:/scratch/kept")
     (directory / "dump").write_text("rows")
     expect(cluster.refusal("cp", "db.1:/scratch", directory / "out"), 'in the tmpfs at "/scratch"')
-    expect(cluster.refusal("cp", directory / "dump", "db.1:/dev/shm/dump"), 'in the tmpfs at "/dev/shm"')
+    for path in ("/dev/shm/dump", "/dev/dump"):
+        expect(cluster.refusal("cp", directory / "dump", f"db.1:{path}"), 'in the tmpfs at "/dev"')
     expect(cluster.refusal("cp", directory / "dump", "db.1:/scratch/kept/../dump"), 'in the tmpfs at "/scratch"')
     cluster.goatctl("cp", directory / "dump", "db.1:/scratch/kept/dump")
     assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"
+
+
+def test_a_copy_to_a_dash_prints_an_archive(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    (cluster.files("data") / "dump").write_text("rows")
+    assert attempt("tar", "-xO", "data/dump", stdin=cluster.goatctl("cp", "db.1:/data", "-")).stdout == "rows"
 
 
 def test_a_copy_of_a_growing_file_fails_and_changes_nothing(cluster: Cluster, directory: Path) -> None:
@@ -220,7 +227,10 @@ def test_a_link_on_either_side_replaces_no_file(cluster: Cluster, directory: Pat
     cluster.goatctl("cp", directory / "config", "shop-app.1:/")
     assert (cluster.files("shop_data") / "config").read_text() == "new"
     expect(cluster.refusal("cp", "shop-app.1:/data/config", directory), "is a link or a device")
-    assert (directory / "config").is_symlink()
+    (directory / "data").mkdir()
+    (directory / "data/config").symlink_to("../tuesday")
+    expect(cluster.refusal("cp", "shop-app.1:/data", directory), "data/config is a link or a device")
+    assert (directory / "config").is_symlink() and (directory / "data/config").is_symlink()
 
 
 @pytest.mark.parametrize(("tmpfs", "path"), [("/run:exec", "/run/f"), ("/run", "/var/run/f")], ids=["options", "link"])

@@ -11,8 +11,8 @@ use crate::cmd::exec::find_task;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::rows::spec_of;
 
-/// The tmpfs that each container has.
-const SHARED_MEMORY: &str = "/dev/shm";
+/// The tmpfs that each container has. /dev/shm is another one.
+const DEVICES: &str = "/dev";
 /// The limit of Linux for the links in one path.
 const MAX_LINKS: usize = 40;
 /// More than the headers of one file in an archive.
@@ -24,7 +24,7 @@ pub(super) async fn check_is_reachable(client: &Client, task: &str, path: &str) 
     let Some(spec) = spec.filter(|spec| spec.driver == Driver::Docker) else { return Ok(()) };
     let spec = with_every_tmpfs(&spec);
     // Each mount with whether it is a tmpfs. Of two at one target, the later one counts.
-    let mut mounts = vec![(PathBuf::from(SHARED_MEMORY), true)];
+    let mut mounts = vec![(PathBuf::from(DEVICES), true)];
     mounts.extend(spec.mounts.iter().map(|mount| (mount.target.clone().into(), mount.tmpfs.is_some())));
     mounts.extend(spec.files.iter().map(|file| (file.target.clone().into(), false)));
     let mut path = goat_compose_file::clean_path(&Path::new("/").join(path));
