@@ -107,6 +107,8 @@ def test_the_volume_of_a_global_service_on_a_node_that_returns_late_is_not_prune
     cluster.repair()
     wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
     expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
+    cluster.goatctl("volume", "move", "later", "--to", cluster.node_of("data"))
+    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
 
 
 def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluster, directory: Path) -> None:
