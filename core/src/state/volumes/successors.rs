@@ -15,8 +15,8 @@ use crate::codec::LIVES_FORMAT;
 use crate::model::id::mix;
 use crate::model::transfer::{Transfer, TransferPhase};
 use crate::model::{
-    Availability, Cause, Desired, FailureReason, Handover, Mode, NodeId, ServiceSpec, Task, TaskId, TaskLease,
-    TaskState, UpdateOrder, volume,
+    Availability, Cause, Desired, FailureReason, Handover, Mode, NodeId, Task, TaskId, TaskLease, TaskState,
+    UpdateOrder, volume,
 };
 use crate::state::apply::Apply;
 use crate::state::command::NewTask;
@@ -73,7 +73,7 @@ impl State {
         last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
     }
 
-    /// Returns the node of the slot's last task, or else of its volume, if the task may start there despite disk pressure. Such a restart
+    /// Returns the node of the slot's volume, or else of its last task, if the task may start there despite disk pressure. Such a restart
     /// needs hardly any space. A successor waits unless its slot keeps failing, and a task that lacked space would only fail again.
     pub(crate) fn restarts_on(&self, task: &Task) -> Option<NodeId> {
         let last = self.last_start(task);
@@ -86,19 +86,20 @@ impl State {
             return None;
         }
         let spec = self.spec_of(task)?;
-        let node = self.node(last.and_then(|last| last.node).or_else(|| self.node_of_volumes(task, spec))?)?;
-        // A pull would take the last space. An ended container keeps its image, even if the node's list has no room for that.
-        let has_kept_image = |other: &Task| {
+        let homes = self.volumes.homes(self, task, spec);
+        let home = homes.first().and_then(|home| self.volumes.get(&home.volume, *home.nodes.first()?));
+        let node = self.node(home.map(|copy| copy.node).or_else(|| last?.node)?)?;
+
+        // The pull of a new image would take the last space. One that the node has pruned only takes back its own.
+        let has_run_here = |other: &Task| {
             let image = self.spec_of(other).map(|spec| spec.image_reference());
             other.node == Some(node.id) && other.started_at_ms.is_some() && image == Some(spec.image_reference())
         };
-        (node.inventory.lists_image_of(spec) || earlier().any(has_kept_image)).then_some(node.id)
-    }
-
-    /// A scale-down or a removal deletes the tasks of a slot, and leaves its volumes.
-    fn node_of_volumes(&self, task: &Task, spec: &ServiceSpec) -> Option<NodeId> {
-        let mut names = volume::binding_mounts(spec).map(|mount| volume::name_of(mount, spec, task, None));
-        names.find_map(|name| self.only_copy(&name).ok()).map(|row| row.node)
+        // A crash loop before a rollback has pushed such tasks out of the history, and a scale-down has deleted them.
+        let is_rollback = self.revisions(task.service).last().is_some_and(|it| it.restores.is_some());
+        let was_scaled_down = earlier().next().is_none() && home.is_some_and(|copy| copy.last_use > task.spec_version);
+        let has_had_image = is_rollback || was_scaled_down || earlier().any(has_run_here);
+        (has_had_image || node.inventory.lists_image_of(spec)).then_some(node.id)
     }
 
     /// Returns until when a task that [resumes](Self::resumes_on) may do so on a draining node (Unix ms). The drain would have
