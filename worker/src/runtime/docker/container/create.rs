@@ -1,10 +1,14 @@
 //! Creates a task's container. There is no limit on the time while the daemon answers pings: it fills a new volume with
 //! the files of the image first, which may take minutes on a slow disk.
 
-use bollard::models::ContainerCreateBody;
+use std::sync::Arc;
+
+use bollard::Docker;
+use bollard::models::{ContainerCreateBody, ContainerCreateResponse};
 use bollard::query_parameters as query;
 use goat_core::model::volume::local_mounts;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
+use tokio::sync::OwnedMutexGuard;
 use tracing::warn;
 
 use super::{agent_mounts, followers, inspect, log_server, permit, ports, resume, seeds, subpaths, volume_owners};
@@ -15,6 +19,9 @@ use crate::runtime::docker::{DockerRuntime, container, local_networks, networks,
 use crate::runtime::{CreateOutcome, Error};
 use crate::task::StartRequest;
 
+/// The locks of the volumes that Docker may fill for a new container.
+type FillLocks = Arc<Vec<OwnedMutexGuard<()>>>;
+
 /// Implements `Runtime::create`.
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
     let name = container::name(request);
@@ -22,7 +29,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     local_networks::check(runtime, request).await?;
     // Docker fills a volume for its first container. The next ones would find some files, and start before the rest is there.
     let names = local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
-    let mut fill_locks = runtime.fill_locks.lock_all(&names).await;
+    let fill_locks = runtime.fill_locks.lock_all(&names).await;
     let existing = volume_records::inspect_all(runtime, request).await?;
     runtime.disks.check(request, &existing).await?;
     volume_records::begin_lives(runtime, request, &existing).await;
@@ -31,12 +38,10 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     }
     let has_new_volume = names.iter().any(|name| existing.iter().all(|volume| volume.name != *name));
     let owners = volume_owners::read(existing).await?;
-    if !has_new_volume && owners.is_empty() {
-        fill_locks.clear();
-    }
+    let mut fill_locks = (has_new_volume || !owners.is_empty()).then(|| Arc::new(fill_locks));
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
-        let created = create_named(runtime, &name, request).await;
+        let created = create_named(runtime, &name, request, fill_locks.as_ref()).await;
         volume_owners::put_back(&owners, &request.spec.container.user);
         if created.is_ok() && has_new_volume {
             for volume in volume_records::inspect_all(runtime, request).await.unwrap_or_default() {
@@ -44,7 +49,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             }
         }
         if created.is_ok() {
-            fill_locks.clear();
+            fill_locks = None;
             resume::check_paths(runtime, request).await?;
             log_server::check(runtime, request).await?;
         }
@@ -86,12 +91,17 @@ async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<Co
     Ok(body)
 }
 
-async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartRequest) -> Result<String, DockerError> {
+async fn create_named(
+    runtime: &DockerRuntime,
+    name: &str,
+    request: &StartRequest,
+    fill_locks: Option<&FillLocks>,
+) -> Result<String, DockerError> {
     let body = configure(runtime, request).await.map_err(DockerError::Classified)?;
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
     let create = async |body| {
         let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-        let create = client.create_container(Some(options), body);
+        let create = request_creation(client.clone(), options, body, fill_locks.cloned());
         let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
         created.map_err(DockerError::from)
     };
@@ -125,6 +135,21 @@ async fn create_named(runtime: &DockerRuntime, name: &str, request: &StartReques
     }
     networks::connect_others(&client, request, &id).await?;
     Ok(id)
+}
+
+/// Docker goes on filling a volume if the task is cancelled, so a request with locks keeps them until it is answered.
+async fn request_creation(
+    client: Docker,
+    options: query::CreateContainerOptions,
+    body: ContainerCreateBody,
+    fill_locks: Option<FillLocks>,
+) -> Result<ContainerCreateResponse, bollard::errors::Error> {
+    let Some(fill_locks) = fill_locks else { return client.create_container(Some(options), body).await };
+    let answered = tokio::spawn(async move {
+        let _fill_locks = fill_locks;
+        client.create_container(Some(options), body).await
+    });
+    answered.await.map_err(std::io::Error::other)?
 }
 
 /// Implements `Runtime::health_check`. The agent runs the image's check itself, with Docker's defaults.
@@ -173,6 +198,25 @@ mod tests {
 
     use super::*;
     use crate::task::samples::request;
+
+    #[tokio::test]
+    async fn a_cancelled_creation_keeps_its_volume_locked_until_docker_has_answered() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("docker.sock");
+        let daemon = UnixListener::bind(&socket).expect("bound");
+        let runtime = DockerRuntime::new(NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
+        let request = request(5, ServiceSpec::default());
+        let lock = Arc::new(tokio::sync::Mutex::new(()));
+        let fill_locks = Arc::new(vec![lock.clone().lock_owned().await]);
+        let (stream, _) = tokio::select! {
+            created = create_named(&runtime, "task", &request, Some(&fill_locks)) => panic!("{created:?}"),
+            accepted = daemon.accept() => accepted.expect("a request"),
+        };
+        drop(fill_locks);
+        assert!(lock.try_lock().is_err());
+        drop(stream);
+        drop(lock.lock().await);
+    }
 
     #[tokio::test]
     async fn creating_a_container_may_take_any_time() {
