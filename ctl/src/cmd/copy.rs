@@ -167,6 +167,12 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
         (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
         (Err(_), (dir, name)) => (Path::new(if dir.is_empty() { "/" } else { dir }), Path::new(name)),
     };
+    if from.as_os_str().as_encoded_bytes().ends_with(b"/.") && dir == Path::new(path) && name.file_name().is_some() {
+        print_stderr(&format!(
+            "warning: unlike with Docker, the files arrive in {:?}; to copy only the contents, run `goatctl cp .` in that directory",
+            dir.join(name)
+        ));
+    }
     // A file in place of a link into a volume would end with the task.
     let may_follow = !source.is_symlink() && name.file_name().is_some();
     let linked = if may_follow { follow_link(client, task, &dir.join(name)).await? } else { None };
