@@ -30,6 +30,10 @@ impl Sizes {
         copy.is_marked && !self.0.contains_key(&copy.node_id)
     }
 
+    pub fn is_absent(&self, copy: &Volume) -> bool {
+        self.0.get(&copy.node_id).is_some_and(|node| node.absent.contains(&copy.name))
+    }
+
     /// Whether a person has deleted the copy, and perhaps created another volume with its name.
     pub fn is_missing(&self, copy: &Volume) -> bool {
         let lacks = |node: &VolumeSizes| node.absent.contains(&copy.name) || node.unmarked.contains(&copy.name);

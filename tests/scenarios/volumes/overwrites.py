@@ -1,6 +1,7 @@
 """No command replaces, deletes or saves data other than the one that its user has in mind."""
 
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -259,6 +260,21 @@ def test_a_node_does_not_leave_with_the_last_copy_while_the_present_one_is_missi
     expect(cluster.refusal("cluster", "leave", source), reason, "volume export data")
     assert [node["availability"] for node in cluster.read("node", "ls") if node["name"] == source] == ["active"]
     expect(cluster.refusal("node", "rm", source), reason)
+
+
+def test_a_volume_whose_directory_was_deleted_is_missing(cluster: Cluster, directory: Path) -> None:
+    source = create_database(cluster)
+    home = other_than(source)
+    cluster.goatctl("volume", "move", "data", "--to", home, "--monitor", "0")
+    cluster.goatctl("service", "scale", "db", 0)
+    shutil.rmtree(cluster.files("data").parent)
+    expect(cluster.goatctl("volume", "ls"), "missing")
+    expect(cluster.refusal("volume", "rm", "data", "--node", source), f"may be the last one of data, since {home} no longer has it")
+    (directory / "db").write_text("imported")
+    expect(cluster.refusal("volume", "import", "data", directory, "--force"), "was deleted on the target", "docker volume rm data")
+    delete_by_hand(cluster, home)
+    cluster.goatctl("volume", "import", "data", directory, "--force")
+    assert (cluster.files("data") / "db").read_text() == "imported"
 
 
 def test_a_reader_does_not_create_the_volume_that_a_database_misses(cluster: Cluster) -> None:

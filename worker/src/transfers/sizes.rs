@@ -23,7 +23,7 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
     let end = Instant::now() + TIME_LIMIT;
     let mut sizes = VolumeSizes::default();
     for (index, name) in names.iter().enumerate().take_while(|_| Instant::now() < end) {
-        let Some(volume) = machine.volumes().find_volume(name).await? else {
+        let Some(volume) = machine.volumes().find_volume(name).await?.filter(|it| !it.has_lost_dir()) else {
             sizes.absent.push(name.clone());
             continue;
         };

@@ -89,6 +89,12 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
             "the target has a volume {name} already, of another program or cluster; --force replaces its data if --to names the node"
         )));
     }
+    if present.has_lost_dir() {
+        return Err(Error::permanent(format!(
+            "the directory of {name} was deleted on the target, but Docker still lists the volume; scale its services to 0, run \
+             `docker volume rm {name}` there after removing its ended containers, and repeat this command"
+        )));
+    }
     let dir = dir_of(name, present)?;
     if dir.is_symlink() {
         return Err(Error::permanent(format!(

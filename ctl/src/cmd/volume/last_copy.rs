@@ -18,6 +18,8 @@ pub(super) async fn check_is_not_last(context: &CommandContext, spare: &Volume, 
                 let sizes = volume_sizes::measure_for_decision(&context.client, &[spare.clone(), home.clone()]).await;
                 if sizes.lacks_answer(home) {
                     "has not said what its copy contains".into()
+                } else if sizes.is_absent(home) {
+                    "no longer has it".into()
                 } else if sizes.bytes_of(home) == Some(0) && sizes.bytes_of(spare) != Some(0) {
                     "has only an empty one".into()
                 } else if sizes.is_missing(home) {

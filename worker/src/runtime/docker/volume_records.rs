@@ -58,6 +58,13 @@ impl LocalVolume {
         self.mount_point.as_ref().map(|dir| dir.with_file_name(INCOMPLETE_FILE))
     }
 
+    /// Whether a person has deleted the directory, which Docker does not notice. An agent that cannot see Docker's files never knows.
+    pub(crate) fn has_lost_dir(&self) -> bool {
+        let Some(dir) = &self.dir else { return false };
+        let sees_docker = dir.ancestors().nth(2).is_some_and(|volumes| volumes.join("metadata.db").exists());
+        sees_docker && dir.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+    }
+
     /// Whether a load may have left only a part of the data.
     pub(crate) fn is_incomplete(&self) -> bool {
         self.incomplete_path().is_some_and(|path| path.exists())
