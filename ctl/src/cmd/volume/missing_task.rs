@@ -37,7 +37,7 @@ fn way_without_volume(name: &str, volumes: &[Volume]) -> String {
         "save each earlier copy, which may be newer than the dump, and start the task with one:"
     };
     commands.push(format!("goatctl volume rm {name} --forget --node {used}"));
-    format!("{verb} `{}`", commands.join(" && "))
+    format!("{verb} `{}`, and wait until a task runs", commands.join(" && "))
 }
 
 #[cfg(test)]
