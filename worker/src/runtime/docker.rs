@@ -32,6 +32,7 @@ use bollard::models::SystemInfo;
 use bollard::{Docker, query_parameters as query};
 use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId, TaskState};
 use goat_proto::v1::RegistryLogin;
+use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
 
@@ -102,6 +103,8 @@ pub struct DockerRuntime {
     volume_locks: volume_access::VolumeLocks,
     /// Held while Docker may fill a volume from an image.
     fill_locks: volume_access::VolumeLocks,
+    /// The requests that hold such locks. They outlast their tasks, and end with Docker's answer or with the agent.
+    fills: TaskSet,
     disks: Arc<disks::Disks>,
     containerd_root: PathBuf,
     pushed_images: Images,
@@ -136,6 +139,7 @@ impl DockerRuntime {
             volumes: volumes::VolumeMonitor::default(),
             volume_locks: volume_access::VolumeLocks::default(),
             fill_locks: volume_access::VolumeLocks::default(),
+            fills: TaskSet::new("fills"),
             disks: Arc::new(disks::Disks::open(root.join("disks.json"))),
             containerd_root: CONTAINERD_ROOT.into(),
             pushed_images: Images::default(),

@@ -8,7 +8,7 @@ use bollard::models::{ContainerCreateBody, ContainerCreateResponse};
 use bollard::query_parameters as query;
 use goat_core::model::volume::local_mounts;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::warn;
 
 use super::{agent_mounts, followers, inspect, log_server, permit, ports, resume, seeds, subpaths, volume_owners};
@@ -101,7 +101,7 @@ async fn create_named(
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
     let create = async |body| {
         let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-        let create = request_creation(client.clone(), options, body, fill_locks.cloned());
+        let create = request_creation(runtime, client.clone(), options, body, fill_locks.cloned());
         let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
         created.map_err(DockerError::from)
     };
@@ -139,15 +139,19 @@ async fn create_named(
 
 /// Docker goes on filling a volume if the task is cancelled, so a request with locks keeps them until it is answered.
 async fn request_creation(
+    runtime: &DockerRuntime,
     client: Docker,
     options: query::CreateContainerOptions,
     body: ContainerCreateBody,
     fill_locks: Option<FillLocks>,
 ) -> Result<ContainerCreateResponse, bollard::errors::Error> {
     let Some(fill_locks) = fill_locks else { return client.create_container(Some(options), body).await };
-    let answered = tokio::spawn(async move {
-        let _fill_locks = fill_locks;
-        client.create_container(Some(options), body).await
+    let (answer, answered) = oneshot::channel();
+    runtime.fills.spawn("fill", async move {
+        let created = client.create_container(Some(options), body).await;
+        drop(fill_locks);
+        // The task may have been cancelled.
+        let _ = answer.send(created);
     });
     answered.await.map_err(std::io::Error::other)?
 }
