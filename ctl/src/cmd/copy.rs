@@ -55,9 +55,23 @@ async fn print_archive(context: &CommandContext, task: &str, path: &str) -> Resu
         return Err(Failure::usage("an archive is not written to a terminal").with_hint("name a path, or add a pipe"));
     }
     check_is_reachable(&context.client, task, path).await?;
-    // An archive is of no use if its reader has ended early.
-    let write = |part: ArchivePart| context.out.bytes(&part.data).map_err(|failure| Failure::failed(failure.message));
-    context.client.download(request_for(task, path), TaskOperationsClient::copy_from, write).await.map(drop)
+    let dir = &std::env::temp_dir();
+    let mut archive = tempfile::tempfile_in(dir).map_err(failed(dir))?;
+    let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(dir));
+    context.client.download(request_for(task, path), TaskOperationsClient::copy_from, store).await?;
+    check_is_whole(&mut archive).map_err(|error| {
+        Failure::failed(format!("the archive of {path:?} is incomplete: {error}"))
+            .with_hint("a file may have shrunk while Docker read it; repeat the command")
+    })?;
+    archive.rewind().map_err(failed(dir))?;
+    let printed = io::copy(&mut archive, &mut io::stdout()).and_then(|_| io::stdout().flush());
+    printed.map_err(|error| Failure::failed(format!("standard output: {error}")))
+}
+
+/// Docker ends an archive at a file that has shrunk, without an error.
+fn check_is_whole(mut archive: impl Read + Seek) -> io::Result<()> {
+    archive.rewind()?;
+    tar::Archive::new(archive).entries()?.try_for_each(|entry| entry.map(drop))
 }
 
 async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<(), Failure> {
@@ -218,4 +232,20 @@ fn pack(from: &Path, name: &Path) -> io::Result<File> {
     let mut archive = packer.finish()?;
     archive.rewind()?;
     Ok(archive)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_that_ends_in_a_file_is_not_whole() {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(2_048);
+        let mut builder = tar::Builder::new(Vec::new());
+        builder.append_data(&mut header, "log", &[1; 2_048][..]).expect("added");
+        let whole = builder.into_inner().expect("finished");
+        let is_whole = |length: usize| check_is_whole(io::Cursor::new(&whole[..length])).is_ok();
+        assert_eq!([512, 700, 1_024, whole.len()].map(is_whole), [false, false, false, true]);
+    }
 }
