@@ -16,7 +16,7 @@ use crate::client::{Client, TaskOperationsClient, UPLOAD_PART_BYTES};
 use crate::command_context::CommandContext;
 use crate::exit::Exit;
 use crate::exit::{Failure, print_stderr};
-use task_paths::{check_is_reachable, follow_link};
+use task_paths::{check_is_reachable, follow_link, is_directory};
 
 /// The length of the zeros that end a tar archive.
 const EMPTY_ARCHIVE_BYTES: u64 = 1_024;
@@ -179,7 +179,13 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
         // With an empty name, only the contents of `.` are packed, and the task's directory keeps its owner and its mode.
         (Ok(()), _) => (Path::new(path), Path::new(from.file_name().unwrap_or_default())),
         (Err(failure), (_, name)) if name.is_empty() || failure.exit != Exit::Failed => return Err(failure),
-        (Err(_), (dir, name)) => (Path::new(if dir.is_empty() { "/" } else { dir }), Path::new(name)),
+        (Err(failure), (dir, name)) => {
+            // Docker also refuses a directory, if it takes that for read-only.
+            if is_directory(client, task, path).await? {
+                return Err(failure);
+            }
+            (Path::new(if dir.is_empty() { "/" } else { dir }), Path::new(name))
+        }
     };
     if from.as_os_str().as_encoded_bytes().ends_with(b"/.") && dir == Path::new(path) && name.file_name().is_some() {
         print_stderr(&format!(

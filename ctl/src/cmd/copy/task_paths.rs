@@ -83,17 +83,38 @@ async fn resolve(client: &Client, task: &str, path: &Path) -> Result<PathBuf, Fa
     Ok(resolved)
 }
 
-/// Reads the first header in the archive of a path. Returns `None` for all but a link, also if the path does not exist.
+/// Follows a link.
+pub(super) async fn is_directory(client: &Client, task: &str, path: &str) -> Result<bool, Failure> {
+    Ok(matches!(kind_of(client, task, format!("{path}/")).await?, PathKind::Directory))
+}
+
+/// Returns `None` for all but a link, also if the path does not exist.
 async fn read_link(client: &Client, task: &str, path: &Path) -> Result<Option<PathBuf>, Failure> {
-    let request = CopyFromRequest { task: task.into(), path: path.display().to_string() };
+    Ok(match kind_of(client, task, path.display().to_string()).await? {
+        PathKind::Link(target) => target,
+        PathKind::Directory | PathKind::Other => None,
+    })
+}
+
+enum PathKind {
+    Directory,
+    Link(Option<PathBuf>),
+    /// Also a path that does not exist.
+    Other,
+}
+
+/// Reads the first header in the archive of a path.
+async fn kind_of(client: &Client, task: &str, path: String) -> Result<PathKind, Failure> {
+    let request = CopyFromRequest { task: task.into(), path };
     let mut begin = Vec::new();
-    let mut target = None;
+    let mut kind = PathKind::Other;
     let read = |part: ArchivePart| {
         begin.extend_from_slice(&part.data);
         match tar::Archive::new(&begin[..]).entries()?.next() {
             Some(Ok(first)) if first.header().entry_type().is_symlink() => {
-                target = first.link_name()?.map(PathBuf::from)
+                kind = PathKind::Link(first.link_name()?.map(PathBuf::from))
             }
+            Some(Ok(first)) if first.header().entry_type().is_dir() => kind = PathKind::Directory,
             Some(Err(_)) | None if begin.len() < MAX_HEADER_BYTES => return Ok(()),
             _ => {}
         }
@@ -101,6 +122,6 @@ async fn read_link(client: &Client, task: &str, path: &Path) -> Result<Option<Pa
     };
     match client.download(request, TaskOperationsClient::copy_from, read).await {
         Err(failure) if failure.exit != Exit::Failed => Err(failure),
-        _ => Ok(target),
+        _ => Ok(kind),
     }
 }
