@@ -87,6 +87,10 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
     let unpacked = staging.path().join(name);
     if let Ok(target) = unpacked.read_link() {
+        if to.symlink_metadata().is_ok_and(|found| found.is_file()) {
+            return Err(Failure::failed(format!("{path:?} is a link, and does not replace the file {}", to.display()))
+                .with_hint(format!("copy its target, {target:?}")));
+        }
         print_stderr(&format!("warning: {path:?} is a link, and only that is copied; its files are at {target:?}"));
     }
     check_destination(&unpacked, to)?;
@@ -194,7 +198,7 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
         ));
     }
     // A file in place of a link into a volume would end with the task.
-    let may_follow = !source.is_symlink() && name.file_name().is_some();
+    let may_follow = name.file_name().is_some();
     let linked = if may_follow { follow_link(client, task, &dir.join(name)).await? } else { None };
     if let Some(linked) = &linked {
         check_is_reachable(client, task, &linked.to_string_lossy()).await?;
@@ -205,13 +209,13 @@ async fn upload(client: &Client, from: &Path, task: &str, path: &str) -> Result<
     extract(client, task, &dir.to_string_lossy(), archive).await
 }
 
-/// Returns the path without links, unless it leads nowhere. Refuses a pipe, whose content would not be copied.
+/// Returns the path without links. Refuses a pipe, whose content would not be copied.
 fn check_source(from: &Path) -> Result<PathBuf, Failure> {
     match from.metadata() {
         Ok(found) if found.is_file() || found.is_dir() => from.canonicalize().map_err(failed(from)),
         Ok(_) => Err(Failure::failed(format!("{} is neither a file nor a directory", from.display()))
             .with_hint("pipe it through `goatctl exec -i TASK -- sh -c 'cat >FILE'`")),
-        Err(_) => Ok(from.to_owned()),
+        Err(error) => Err(failed(from)(error)),
     }
 }
 

@@ -226,6 +226,10 @@ def test_a_link_on_either_side_replaces_no_file(cluster: Cluster, directory: Pat
     (directory / "config").symlink_to("tuesday")
     cluster.goatctl("cp", directory / "config", "shop-app.1:/")
     assert (cluster.files("shop_data") / "config").read_text() == "new"
+    (directory / "dangling").symlink_to("nowhere")
+    expect(cluster.refusal("cp", directory / "dangling", "shop-app.1:/data/config"), "No such file")
+    expect(cluster.refusal("cp", "shop-app.1:/config", directory / "tuesday"), "is a link, and does not replace")
+    assert (cluster.files("shop_data") / "config").read_text() == (directory / "tuesday").read_text() == "new"
     expect(cluster.refusal("cp", "shop-app.1:/data/config", directory), "is a link or a device")
     (directory / "data").mkdir()
     (directory / "data/config").symlink_to("../tuesday")
