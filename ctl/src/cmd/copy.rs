@@ -44,10 +44,13 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::failed(format!("{}: {error}", path.display()))
 }
 
-fn request_for(task: &str, path: &str) -> CopyFromRequest {
+/// Stores the archive of a task's path in a file, and rewinds that. Errors of the file name `place`.
+async fn fetch(client: &Client, task: &str, path: &str, mut archive: &File, place: &Path) -> Result<(), Failure> {
     // With a final slash, Docker follows a link.
     let path = path.strip_suffix("/.").map_or_else(|| path.to_owned(), |dir| format!("{dir}/"));
-    CopyFromRequest { task: task.into(), path }
+    let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(place));
+    client.download(CopyFromRequest { task: task.into(), path }, TaskOperationsClient::copy_from, store).await?;
+    archive.rewind().map_err(failed(place))
 }
 
 async fn print_archive(context: &CommandContext, task: &str, path: &str) -> Result<(), Failure> {
@@ -57,9 +60,8 @@ async fn print_archive(context: &CommandContext, task: &str, path: &str) -> Resu
     check_is_reachable(&context.client, task, path).await?;
     let dir = &std::env::temp_dir();
     let mut archive = tempfile::tempfile_in(dir).map_err(failed(dir))?;
-    let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(dir));
-    context.client.download(request_for(task, path), TaskOperationsClient::copy_from, store).await?;
-    check_is_whole(&mut archive).map_err(|error| {
+    fetch(&context.client, task, path, &archive, dir).await?;
+    check_is_whole(&archive).map_err(|error| {
         Failure::failed(format!("the archive of {path:?} is incomplete: {error}"))
             .with_hint("a file may have shrunk while Docker read it; repeat the command")
     })?;
@@ -69,8 +71,7 @@ async fn print_archive(context: &CommandContext, task: &str, path: &str) -> Resu
 }
 
 /// Docker ends an archive at a file that has shrunk, without an error.
-fn check_is_whole(mut archive: impl Read + Seek) -> io::Result<()> {
-    archive.rewind()?;
+fn check_is_whole(archive: impl Read) -> io::Result<()> {
     tar::Archive::new(archive).entries()?.try_for_each(|entry| entry.map(drop))
 }
 
@@ -81,10 +82,9 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     let to = &std::path::absolute(if to.is_dir() { to.join(name) } else { to.to_owned() }).map_err(failed(to))?;
     // The node decides what the archive contains, so only the requested name leaves this directory.
     let staging = tempfile::TempDir::with_prefix_in(PARTIAL, to.parent().unwrap_or(to)).map_err(failed(to))?;
-    let mut archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
-    let store = |part: ArchivePart| archive.write_all(&part.data).map_err(failed(to));
-    client.download(request_for(task, path), TaskOperationsClient::copy_from, store).await?;
-    archive.rewind().and_then(|()| unpack(&archive, staging.path())).map_err(failed(to))?;
+    let archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
+    fetch(client, task, path, &archive, to).await?;
+    unpack(&archive, staging.path()).map_err(failed(to))?;
     let unpacked = staging.path().join(name);
     if let Ok(target) = unpacked.read_link() {
         if to.symlink_metadata().is_ok_and(|found| found.is_file()) {
