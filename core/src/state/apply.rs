@@ -45,6 +45,10 @@ impl Apply<'_> {
         if !task.addresses.is_empty() && self.state.task(task.id).map(endpoint) != Some(endpoint(&task)) {
             self.changes.addresses.extend(&task.addresses);
         }
+        let has_worked = |task: &Task| matches!(task.state, TaskState::Running | TaskState::Complete);
+        if has_worked(&task) && !self.state.task(task.id).is_some_and(has_worked) {
+            volumes::record_known_user(self.state, self.rows, &task);
+        }
         if let Some(row) = self.state.tasks.get_mut(&task.id)
             && self.state.index.advance_task(row, &task)
         {

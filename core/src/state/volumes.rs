@@ -326,12 +326,12 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         let is_found = !is_new && !is_untied && state.format() >= LIVES_FORMAT && state.pending_restore().is_some();
         let row = match state.volumes.get(&name, node.id) {
             Some(row) if is_found && row.is_spare => continue,
-            Some(row) if is_reader && row.claimed_by.is_none() && !row.has_unknown_user => continue,
-            Some(row) if is_reader => Volume { claimed_by: None, has_unknown_user: false, ..row.clone() },
+            Some(row) if is_reader && row.claimed_by.is_none() => continue,
+            Some(row) if is_reader => Volume { claimed_by: None, ..row.clone() },
             Some(row) => {
                 let is_untied = is_untied && (row.is_untied || row.is_spare);
                 let has_same_use = !row.is_spare && !row.is_only_read && row.is_untied == is_untied;
-                if row.claimed_by.is_none() && !row.has_unknown_user && has_same_use && last_use <= row.last_use {
+                if row.claimed_by.is_none() && has_same_use && last_use <= row.last_use {
                     continue;
                 }
                 Volume {
@@ -341,7 +341,6 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                     is_diverged: false,
                     is_untied,
                     is_only_read: false,
-                    has_unknown_user: false,
                     last_use: last_use.max(row.last_use),
                     ..row.clone()
                 }
@@ -362,6 +361,17 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
         put(state, rows, row);
         if is_chosen && writes(state, task, &name) {
             set_aside_copies_of_readers(state, rows, &name);
+        }
+    }
+}
+
+/// Records that the managers know who uses the volumes that a task writes. A reader, or a task that never starts, tells nothing of that.
+pub(super) fn record_known_user(state: &mut State, rows: &mut Vec<RowChange>, task: &Task) {
+    let Some(node) = task.node else { return };
+    for name in volumes_of(state, task) {
+        let row = state.volumes.get(&name, node).filter(|row| row.has_unknown_user && writes(state, task, &name));
+        if let Some(row) = row.cloned() {
+            put(state, rows, Volume { has_unknown_user: false, ..row });
         }
     }
 }

@@ -81,20 +81,27 @@ def test_recovered_managers_find_a_move_back_to_an_earlier_copy(cluster: Cluster
     assert rows(cluster) == "newest"
 
 
-def test_a_volume_from_after_the_snapshot_is_named_and_not_pruned(cluster: Cluster, directory: Path) -> None:
+def test_a_volume_that_was_used_after_the_snapshot_is_named_and_not_pruned(cluster: Cluster, directory: Path) -> None:
+    earlier = ["--mount", "older:/older", "--mount", "again:/again"]
+    cluster.create_container_service("trial", ":", *earlier)
+    cluster.goatctl("service", "rm", "trial")
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
     cluster.remove_services()
-    cluster.create_container_service("db", ":", "--mount", "later:/data")
+    cluster.goatctl("volume", "rm", "again", "--force")
+    cluster.create_container_service("db", ":", "--mount", "later:/data", *earlier)
     (cluster.files("later") / "db").write_text("new")
     recover(cluster, directory / "snapshot")
     assert rows(cluster) == "old"
-    wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
-    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays, since tasks that the managers do not know")
+    wait_until("status names the volumes", lambda: cluster.goatctl("status").count("no service mounts the volume") == 3)
+    cluster.create_container_service("reader", ":", "--mount", "later:/data:ro")
+    cluster.remove_services()
+    kept = cluster.attempt("volume", "prune", "--force").stderr
+    expect(kept, "later stays, since tasks that the managers do not know", "older stays", "again stays")
     cluster.remove_services()
     cluster.create_container_service("db", ":", "--mount", "later:/data")
     assert rows(cluster) == "new"
     cluster.remove_services()
-    assert "no service mounts" not in cluster.goatctl("status")
+    assert "no service mounts the volume later" not in cluster.goatctl("status")
     assert "later" in cluster.goatctl("volume", "prune", "--force")
 
 

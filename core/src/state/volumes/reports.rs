@@ -156,7 +156,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
             Some(Effect::TakeOver(former)) => {
                 volumes::delete(apply.state, apply.rows, former.name.clone(), former.node);
                 affects_placement = true;
-                Volume { life: life_after(apply.state, &former, found), ..confirmed(former) }
+                let has_unknown_user = former.has_unknown_user || shows_unknown_user(apply.state, &former, found);
+                Volume { life: life_after(apply.state, &former, found), has_unknown_user, ..confirmed(former) }
             }
             Some(Effect::Confirm(row)) => {
                 let life = life_after(apply.state, &row, found);
@@ -168,7 +169,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                         affects_placement = true;
                     }
                 }
-                Volume { life, ..confirmed(row) }
+                let has_unknown_user = row.has_unknown_user || shows_unknown_user(apply.state, &row, found);
+                Volume { life, has_unknown_user, ..confirmed(row) }
             }
             Some(Effect::Add) => {
                 if !quota.take(apply, is_path) {
@@ -206,6 +208,15 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
         crate::state::nodes::put_node(apply, node);
     }
     Ok(Answer::Nothing)
+}
+
+/// Whether a volume that no service mounts was used, or created again, after the snapshot from which the managers were recovered.
+fn shows_unknown_user(state: &State, row: &Volume, found: &FoundVolume) -> bool {
+    // Global services and transfers record no use.
+    let is_other_life = state.pending_restore().is_some() && life_after(state, row, found) != row.life;
+    state.format() >= LIVES_FORMAT
+        && (is_other_life || use_of(state, found) > row.last_use)
+        && state.services_mounting(&row.name).next().is_none()
 }
 
 /// Returns the reported use of a volume. No manager has issued a token above the newest version.
