@@ -113,6 +113,22 @@ fn a_task_restarts_with_its_volume_after_a_scale_down_under_disk_pressure() {
 }
 
 #[test]
+fn a_failed_pull_after_a_scale_down_does_not_keep_a_task_from_its_volume_under_disk_pressure() {
+    let mounts = vec![data_mount("data")];
+    let mut leader =
+        Leader::running(1, ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), mounts, ..spec("web", 1) });
+    let node = leader.newest(WEB, 1).node.expect("placed");
+    condition(&mut leader, node, &["disk-pressure"]);
+    leader.update(WEB, |now| now.mode = spec("web", 0).mode);
+    leader.run_workers_for(60_000, 10_000);
+    leader.update(WEB, |now| now.mode = spec("web", 1).mode);
+    leader.settle();
+    let (next, _) = fail(&mut leader, "image-pull-failed");
+    leader.run_workers_for(60_000, 10_000);
+    assert_eq!(leader.newest(WEB, 1).node, Some(node), "{next:?}");
+}
+
+#[test]
 fn a_task_returns_to_its_volume_under_disk_pressure_if_the_node_has_its_image() {
     let mounts = vec![data_mount("data")];
     let database = ServiceSpec { driver: Driver::Docker, image: IMAGE.into(), mounts, ..spec("web", 1) };

@@ -97,7 +97,8 @@ impl State {
         };
         // A crash loop before a rollback has pushed such tasks out of the history, and a scale-down has deleted them.
         let is_rollback = self.revisions(task.service).last().is_some_and(|it| it.restores.is_some());
-        let was_scaled_down = earlier().next().is_none() && home.is_some_and(|copy| copy.last_use > task.spec_version);
+        let has_no_start = earlier().all(|other| other.started_at_ms.is_none());
+        let was_scaled_down = has_no_start && home.is_some_and(|copy| copy.last_use > task.spec_version);
         let has_had_image = is_rollback || was_scaled_down || earlier().any(has_run_here);
         (has_had_image || node.inventory.lists_image_of(spec)).then_some(node.id)
     }
