@@ -93,7 +93,7 @@ pub trait VolumeData: Send + Sync {
 
     async fn unpin(&self, transfer: TransferId) -> Result<(), Error>;
 
-    /// Pins are not among them.
+    /// Pins are not among them. Waits while Docker fills the volume from an image.
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error>;
 
     /// Returns the running containers of this node's tasks, whichever volumes they have. None counts as a writer.

@@ -3,6 +3,7 @@
 mod agent_mounts;
 pub(super) mod create;
 pub(crate) mod fence;
+pub(super) mod fill;
 pub(super) mod followers;
 pub(super) mod foreign;
 pub(super) mod forgotten;

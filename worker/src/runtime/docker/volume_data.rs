@@ -10,7 +10,7 @@ use bollard::models::{
 };
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
-use super::container::{inspect, labels};
+use super::container::{fill, inspect, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
@@ -158,6 +158,8 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn users_of(&self, name: &str) -> Result<Vec<VolumeUser>, Error> {
+        // Until then Docker writes the volume, and lists no container for it.
+        fill::wait_for_end(self, name).await;
         let mut listed = list_containers(self, Vec::new(), false).await?;
         let volume = volume_records::inspect(self, name).await?;
         let paths = match volume.as_ref().and_then(volume_records::plain_dir) {

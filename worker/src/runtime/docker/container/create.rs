@@ -3,14 +3,13 @@
 
 use std::sync::Arc;
 
-use bollard::Docker;
-use bollard::models::{ContainerCreateBody, ContainerCreateResponse};
+use bollard::models::ContainerCreateBody;
 use bollard::query_parameters as query;
 use goat_core::model::volume::local_mounts;
 use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
-use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::warn;
 
+use super::fill::Fill;
 use super::{agent_mounts, followers, inspect, log_server, permit, ports, resume, seeds, subpaths, volume_owners};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
@@ -18,9 +17,6 @@ use crate::runtime::docker::daemon::timeouts;
 use crate::runtime::docker::{DockerRuntime, container, local_networks, networks, volume_records, volumes};
 use crate::runtime::{CreateOutcome, Error};
 use crate::task::StartRequest;
-
-/// The locks of the volumes that Docker may fill for a new container.
-type FillLocks = Arc<Vec<OwnedMutexGuard<()>>>;
 
 /// Implements `Runtime::create`.
 pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartRequest) -> Result<CreateOutcome, Error> {
@@ -37,11 +33,11 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         ports::check_are_free(runtime, request).await?;
     }
     let has_new_volume = names.iter().any(|name| existing.iter().all(|volume| volume.name != *name));
+    let mut fill = Fill::prepare(runtime, &names, &existing, fill_locks).await?;
     let owners = volume_owners::read(existing).await?;
-    let mut fill_locks = (has_new_volume || !owners.is_empty()).then(|| Arc::new(fill_locks));
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
-        let created = create_named(runtime, &name, request, fill_locks.as_ref()).await;
+        let created = create_named(runtime, &name, request, fill.as_ref()).await;
         volume_owners::put_back(&owners, &request.spec.container.user);
         if created.is_ok() && has_new_volume {
             for volume in volume_records::inspect_all(runtime, request).await.unwrap_or_default() {
@@ -49,7 +45,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             }
         }
         if created.is_ok() {
-            fill_locks = None;
+            fill = None;
             resume::check_paths(runtime, request).await?;
             log_server::check(runtime, request).await?;
         }
@@ -95,13 +91,18 @@ async fn create_named(
     runtime: &DockerRuntime,
     name: &str,
     request: &StartRequest,
-    fill_locks: Option<&FillLocks>,
+    fill: Option<&Arc<Fill>>,
 ) -> Result<String, DockerError> {
     let body = configure(runtime, request).await.map_err(DockerError::Classified)?;
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
     let create = async |body| {
         let options = query::CreateContainerOptionsBuilder::default().name(name).build();
-        let create = request_creation(runtime, client.clone(), options, body, fill_locks.cloned());
+        let create = async {
+            match fill.cloned() {
+                Some(fill) => fill.create_container(runtime, client.clone(), options, body).await,
+                None => client.create_container(Some(options), body).await,
+            }
+        };
         let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
         created.map_err(DockerError::from)
     };
@@ -135,25 +136,6 @@ async fn create_named(
     }
     networks::connect_others(&client, request, &id).await?;
     Ok(id)
-}
-
-/// Docker goes on filling a volume if the task is cancelled, so a request with locks keeps them until it is answered.
-async fn request_creation(
-    runtime: &DockerRuntime,
-    client: Docker,
-    options: query::CreateContainerOptions,
-    body: ContainerCreateBody,
-    fill_locks: Option<FillLocks>,
-) -> Result<ContainerCreateResponse, bollard::errors::Error> {
-    let Some(fill_locks) = fill_locks else { return client.create_container(Some(options), body).await };
-    let (answer, answered) = oneshot::channel();
-    runtime.fills.spawn("fill", async move {
-        let created = client.create_container(Some(options), body).await;
-        drop(fill_locks);
-        // The task may have been cancelled.
-        let _ = answer.send(created);
-    });
-    answered.await.map_err(std::io::Error::other)?
 }
 
 /// Implements `Runtime::health_check`. The agent runs the image's check itself, with Docker's defaults.
@@ -202,25 +184,6 @@ mod tests {
 
     use super::*;
     use crate::task::samples::request;
-
-    #[tokio::test]
-    async fn a_cancelled_creation_keeps_its_volume_locked_until_docker_has_answered() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let socket = dir.path().join("docker.sock");
-        let daemon = UnixListener::bind(&socket).expect("bound");
-        let runtime = DockerRuntime::new(NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
-        let request = request(5, ServiceSpec::default());
-        let lock = Arc::new(tokio::sync::Mutex::new(()));
-        let fill_locks = Arc::new(vec![lock.clone().lock_owned().await]);
-        let (stream, _) = tokio::select! {
-            created = create_named(&runtime, "task", &request, Some(&fill_locks)) => panic!("{created:?}"),
-            accepted = daemon.accept() => accepted.expect("a request"),
-        };
-        drop(fill_locks);
-        assert!(lock.try_lock().is_err());
-        drop(stream);
-        drop(lock.lock().await);
-    }
 
     #[tokio::test]
     async fn creating_a_container_may_take_any_time() {
