@@ -28,6 +28,7 @@ mod seeds;
 mod service;
 #[cfg(test)]
 pub mod tests;
+mod together;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -230,7 +231,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
     }
     relations::check_routes(&services, &read);
     backups::warn_about_unread(root, &context.volumes.backups.borrow());
-    relations::place_together(&mut read, &context);
+    together::place_together(&mut read, &context);
     let inactive = inactive
         .iter()
         .filter(|_| context.follows_compose())

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::model::NetworkAttachment;
 use goat_core::model::container::JOINED_SERVICE;
-use goat_core::model::{NetworkAttachment, volume};
 use goat_proto::v1;
 
 use super::dependencies::find;
@@ -132,46 +132,6 @@ fn join_namespaces(draft: &mut PartialService<'_>, context: &Context<'_>, contai
         let Some(owner) = owner else { continue };
         *mode = format!("{JOINED_SERVICE}{owner}");
         draft.dependencies.entry(owner).or_insert(DependencyCondition::Created);
-    }
-}
-
-/// Makes new services prefer the node of all volumes that must be on one node with their own.
-pub fn place_together(services: &mut [StackService], context: &Context<'_>) {
-    let own = |service: &StackService| -> BTreeSet<String> {
-        volume::binding_mounts(&service.spec)
-            .map(|mount| mount.source.clone())
-            .filter(|name| !name.contains("{{"))
-            .collect()
-    };
-    let mut groups: Vec<BTreeSet<String>> = Vec::new();
-    for mut volumes in services.iter().map(own) {
-        let connected: Vec<_> = groups.extract_if(.., |group| !group.is_disjoint(&volumes)).collect();
-        volumes.extend(connected.into_iter().flatten());
-        groups.push(volumes);
-    }
-    // The owner of a namespace may be created before its followers, whose volumes then cannot draw it.
-    let mut of_followers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for service in services.iter().filter(|_| context.follows_compose()) {
-        for (_, owner) in service.spec.container.joined_services() {
-            of_followers.entry(owner.to_owned()).or_default().extend(own(service));
-        }
-    }
-    for service in services.iter_mut().filter(|service| service.spec.placement.near_volumes.is_empty()) {
-        let volumes = own(service);
-        let current = context.target.current.iter().find(|now| now.name == service.spec.name);
-        service.spec.placement.near_volumes = match (current, groups.iter().find(|group| !group.is_disjoint(&volumes)))
-        {
-            // Its volumes have their node.
-            (Some(now), _) => now.placement.near_volumes.clone(),
-            (None, Some(group)) if context.follows_compose() => group.difference(&volumes).cloned().collect(),
-            (None, _) => Vec::new(),
-        };
-        let near = &mut service.spec.placement.near_volumes;
-        for name in of_followers.remove(&service.spec.name).into_iter().flatten().filter(|_| current.is_none()) {
-            if !near.contains(&name) && !volumes.contains(&name) {
-                near.push(name);
-            }
-        }
     }
 }
 

@@ -112,6 +112,30 @@ services:
 }
 
 #[test]
+fn new_services_prefer_the_constraints_of_those_that_must_share_their_node() {
+    let file = "volumes: {a: {}, b: {}}
+services:
+  alone: {image: 'a:1'}
+  db: {image: 'a:1', volumes: ['b:/b'], deploy: {placement: {constraints: [node.labels.disk == ssd]}}}
+  sync: {image: 'a:1', volumes: ['a:/a', 'b:/b']}
+  vpn: {image: 'a:1'}
+  web: {image: 'a:1', volumes: ['a:/a'], network_mode: 'service:vpn'}";
+    let specs = |current: &[ServiceSpec]| {
+        let target = Target { current: current.into(), ..Target::default() };
+        let (stack, _) = load_in(Path::new("/srv/shop"), file, target).expect("a valid file");
+        stack.services.into_iter().map(|service| service.spec).collect::<Vec<_>>()
+    };
+    let mut first = specs(&[]);
+    let preferring = first.iter().filter(|spec| !spec.placement.affinities.is_empty());
+    assert_eq!(preferring.map(|spec| &*spec.name).collect::<Vec<_>>(), ["shop-sync", "shop-vpn", "shop-web"]);
+    assert_eq!(first[4].placement.affinities, first[1].placement.constraints);
+    assert_eq!(specs(&first), first);
+    // So it is with the services of an earlier release.
+    first.iter_mut().for_each(|spec| spec.placement.affinities.clear());
+    assert_eq!(specs(&first), first);
+}
+
+#[test]
 fn a_plain_dependency_waits_with_the_service_that_it_names() {
     let (stack, _) = loaded(
         "services:
