@@ -104,7 +104,7 @@ async fn take_back(dirs: Vec<PathBuf>) {
     for dir in dirs {
         let path = dir.display().to_string();
         let emptied = tokio::task::spawn_blocking(move || remove_entries(&dir)).await;
-        match emptied.map_err(io::Error::other).flatten() {
+        match emptied.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
             Ok(0) => {}
             Ok(_) => info!(path, "removed the files of an image that Docker has not finished copying into a volume"),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
