@@ -33,7 +33,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         ports::check_are_free(runtime, request).await?;
     }
     let has_new_volume = names.iter().any(|name| existing.iter().all(|volume| volume.name != *name));
-    let mut fill = Fill::prepare(runtime, &names, &existing, fill_locks).await?;
+    let mut fill = Fill::prepare(runtime, request, &existing, fill_locks).await?;
     let owners = volume_owners::read(existing).await?;
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {

@@ -1,7 +1,6 @@
 //! Docker fills an empty volume from the image while it creates a container, and never returns to a volume that has any file.
 //! So nobody may use such a volume before the fill has ended, and one that has failed must leave it empty.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,12 +8,14 @@ use std::sync::Arc;
 use bollard::Docker;
 use bollard::models::{ContainerCreateBody, ContainerCreateResponse, Volume};
 use bollard::query_parameters as query;
+use goat_core::model::volume::local_mounts;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::{info, warn};
 
-use crate::runtime::Error;
 use crate::runtime::docker::daemon::timeouts::{self, call_daemon};
 use crate::runtime::docker::{DockerRuntime, volume_records, volumes};
+use crate::runtime::{Error, mount_points};
+use crate::task::StartRequest;
 
 /// The states of a container that can write a volume at any moment.
 const USING_STATES: [&str; 4] = ["created", "running", "paused", "restarting"];
@@ -27,18 +28,22 @@ pub(super) struct Fill {
 }
 
 impl Fill {
-    /// `names` are the local volumes of the task, and `locks` their fill locks. `None` if all of them have files.
+    /// `locks` are the fill locks of the task's local volumes. `None` if all of those have files.
     pub(super) async fn prepare(
         runtime: &DockerRuntime,
-        names: &BTreeSet<String>,
+        request: &StartRequest,
         existing: &[Volume],
         locks: Vec<OwnedMutexGuard<()>>,
     ) -> Result<Option<Arc<Self>>, Error> {
         let (mut may_fill, mut unused_dirs) = (false, Vec::new());
-        for name in names {
+        for mount in local_mounts(&request.spec) {
+            let name = &request.source_of(mount);
             let Some(volume) = existing.iter().find(|volume| volume.name == *name) else {
                 may_fill = true;
-                unused_dirs.extend(dir_of_new(runtime, name).await?);
+                // Docker mounts a device at that directory, and its files are those of the user.
+                if mount.volume.as_ref().is_none_or(|volume| volume.options.is_empty()) {
+                    unused_dirs.extend(dir_of_new(runtime, name).await?);
+                }
                 continue;
             };
             let Some(dir) = volume_records::plain_dir(volume) else { continue };
@@ -113,8 +118,11 @@ async fn take_back(dirs: Vec<PathBuf>) {
     }
 }
 
-/// Returns their number. Follows no link among them.
+/// Returns their number. Follows no link and no mount: what is behind those may have been there before.
 fn remove_entries(dir: &Path) -> io::Result<usize> {
+    if dir.is_symlink() || mount_points::is_mount_point(dir) || mount_points::check_has_none("", dir).is_err() {
+        return Err(io::Error::other("a link or a mount leads to other files"));
+    }
     let entries = dir.read_dir()?.collect::<io::Result<Vec<_>>>()?;
     for entry in &entries {
         if entry.file_type()?.is_dir() {
@@ -128,11 +136,12 @@ fn remove_entries(dir: &Path) -> io::Result<usize> {
 
 #[cfg(test)]
 mod tests {
-    use goat_core::model::NodeId;
+    use goat_core::model::{Mount, NodeId, ServiceSpec, VolumeOptions};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixListener;
 
     use super::*;
+    use crate::task::samples::request;
 
     struct Machine {
         dir: tempfile::TempDir,
@@ -179,6 +188,27 @@ mod tests {
         assert!(futures::poll!(&mut end).is_pending());
         drop(stream);
         end.await;
+    }
+
+    #[tokio::test]
+    async fn the_directory_of_a_new_volume_with_a_device_is_never_emptied() {
+        let machine = Machine::new();
+        let options = [("o", "bind"), ("device", "/srv/photos")].map(|(key, value)| (key.into(), value.into())).into();
+        let volume = Some(VolumeOptions { options, ..VolumeOptions::default() });
+        let mounts = vec![Mount { source: "photos".into(), target: "/photos".into(), volume, ..Mount::default() }];
+        let request = request(5, ServiceSpec { mounts, ..ServiceSpec::default() });
+        let fill = Fill::prepare(&machine.runtime, &request, &[], Vec::new()).await.expect("Docker is not asked");
+        assert_eq!(fill.expect("Docker may fill it").unused_dirs, [] as [PathBuf; 0]);
+    }
+
+    #[test]
+    fn the_files_behind_a_link_are_not_removed() {
+        let machine = Machine::new();
+        machine.write("photos", "first");
+        let link = machine.dir.path().join("link");
+        std::os::unix::fs::symlink(machine.files_of("photos"), &link).expect("linked");
+        assert!(remove_entries(&link).is_err());
+        assert!(link.join("first").exists());
     }
 
     #[tokio::test]
