@@ -82,3 +82,20 @@ def test_files_that_do_not_fit_leave_the_running_task_and_its_files(cluster: Clu
     expect(project.refusal(), "its disk has no space")
     assert [it["id"] for it in cluster.running("app-web")] == [task["id"]]
     assert project.inside("web", "cat /app/code") == "a" * 200_000
+
+
+@pytest.mark.parametrize("subpath", ["", ",volume-subpath=site"], ids=["volume", "subpath"])
+def test_a_fill_that_does_not_fit_begins_again(cluster: Cluster, directory: Path, subpath: str) -> None:
+    for number in range(100):
+        (directory / str(number)).write_bytes(bytes(40_000))
+    cluster.add_image("large:1", [directory])
+    volume = cluster.files("www", "w1").parent
+    volume.mkdir()
+    run("mount", "-t", "tmpfs", "-o", "size=1m", "small", volume)
+    options = ["--detach", "--no-resolve-image", "--pull", "never", "--constraint", "node.name==w1"]
+    mount = f"type=volume,source=www,target={directory}{subpath}"
+    cluster.goatctl("service", "create", "--name", "web", *options, "--mount", mount, "large:1", "--", "sleep", "9999")
+    wait_until("the fill has failed", lambda: "disk-full" in cluster.goatctl("service", "ps", "web"))
+    run("mount", "-o", "remount,size=32m", volume)
+    wait_until("a task runs", lambda: cluster.running("web"), timeout=120)
+    assert len(cluster.goatctl("exec", "web.1", "find", directory, "-type", "f", "-size", "+39999c").split()) == 100

@@ -230,7 +230,15 @@ impl VolumeAccess<'_> {
                 MAX_COPIED_BYTES >> 20
             )));
         }
-        self.write(tree.entries).await.map(|()| true)
+        // Docker cannot be asked for the directory once it has ended.
+        self.dir().await?;
+        let paths = tree.entries.iter().map(|entry| entry.path.clone()).collect();
+        let written = self.write(tree.entries).await;
+        if written.is_err() {
+            // The next task would take a directory that exists for a whole copy.
+            self.delete(paths).await?;
+        }
+        written.map(|()| true)
     }
 
     /// Reads a path of the container, and names its entries as those of `path`.
