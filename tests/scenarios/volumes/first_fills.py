@@ -76,6 +76,17 @@ def test_a_new_volume_gets_the_files_of_the_dependency(project: Project, has_fai
     assert project.inside("nginx", f"cat {page}") == "php"
 
 
+def test_a_subpath_does_not_keep_a_new_volume_from_the_files_of_its_image(project: Project) -> None:
+    page = project.directory / "www/index"
+    project.put("www/index", "php")
+    project.cluster.add_image("php:1", [page.parent])
+    uploads = {"type": "volume", "source": "www", "target": "/uploads", "volume": {"subpath": "uploads", "nocopy": True}}
+    php = service(f"www:{page.parent}", uploads, image="php:1")
+    project.write({"php": php, "ftp": service(uploads, depends_on=["php"])}, volumes={"www": {}})
+    project.apply()
+    assert project.inside("php", f"cat {page}") == "php"
+
+
 def test_a_repeated_apply_lets_no_reader_fill_a_volume(project: Project) -> None:
     page = project.directory / "www/index"
     project.put("www/index", "nginx")

@@ -47,6 +47,11 @@ fn fillers_of(
         let Some(volume) = filled_volume(writer, reader, created) else { continue };
         if other.change.is_none() || (can_follow(reader, writer, current) && !has_removal) {
             fillers.push(other.name.clone());
+        } else if has_subpath(reader, volume) {
+            findings.warn(format!(
+                "the subpath of {0} may keep the new volume {volume} from getting the files of {1}; apply {1} without {0} first",
+                reader.name, writer.name
+            ));
         } else {
             findings.warn(format!(
                 "the image of {0} may fill the new volume {volume} before that of {1}; add `nocopy` to the mount of {0}",
@@ -87,7 +92,12 @@ fn can_follow(reader: &ServiceSpec, writer: &ServiceSpec, current: &[CurrentServ
         && !reader.ports.iter().any(|port| is_taken(port.host_port))
 }
 
-/// Returns a new volume that both images would fill. The volumes of the project's directories get their files from `apply`.
+/// Docker does not fill a volume that has the directory of a subpath, whatever that mount's options are.
+fn has_subpath(spec: &ServiceSpec, name: &str) -> bool {
+    local_mounts(spec).any(|mount| mount.source == name && !mount.subpath.is_empty())
+}
+
+/// Returns a new volume that the reader would keep the writer's image from filling. The volumes of the project's directories get their files from `apply`.
 fn filled_volume<'a>(writer: &ServiceSpec, reader: &'a ServiceSpec, created: &BTreeSet<String>) -> Option<&'a String> {
     let gets_image_files = |spec: &ServiceSpec, name: &str, read_only: bool| {
         local_mounts(spec).any(|mount| {
@@ -95,5 +105,7 @@ fn filled_volume<'a>(writer: &ServiceSpec, reader: &'a ServiceSpec, created: &BT
         })
     };
     let mut names = local_mounts(reader).map(|mount| &mount.source).filter(|name| !created.contains(*name));
-    names.find(|name| gets_image_files(reader, name, true) && gets_image_files(writer, name, false))
+    names.find(|name| {
+        (gets_image_files(reader, name, true) || has_subpath(reader, name)) && gets_image_files(writer, name, false)
+    })
 }

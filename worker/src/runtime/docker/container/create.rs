@@ -35,6 +35,9 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     let has_new_volume = names.iter().any(|name| existing.iter().all(|volume| volume.name != *name));
     let mut fill = Fill::prepare(runtime, request, &existing, fill_locks).await?;
     let owners = volume_owners::read(existing).await?;
+    if let Some(fill) = &fill {
+        subpaths::fill_whole_volumes(runtime, request, fill).await?;
+    }
     // Try again after removing a container that never ran and blocked the name.
     for _ in 0..2 {
         let created = create_named(runtime, &name, request, fill.as_ref()).await;

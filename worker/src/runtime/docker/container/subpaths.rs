@@ -4,14 +4,19 @@
 //! moves and backups rely on.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bollard::models::{HostConfig, Mount, MountType};
+use bollard::query_parameters as query;
 use goat_core::model::{self, FailureReason, ServiceFile};
 use tar::EntryType;
 
+use super::fill::Fill;
 use super::inspect;
-use super::volume_access::{HEADER_BYTES, Location, VolumeAccess, is_directory};
-use crate::runtime::docker::DockerRuntime;
+use super::volume_access::{HEADER_BYTES, Location, VolumeAccess, is_directory, unstarted_container};
+use crate::runtime::docker::daemon::error::DockerError;
+use crate::runtime::docker::daemon::timeouts;
+use crate::runtime::docker::{DockerRuntime, options, volumes};
 use crate::runtime::{Error, VolumeData};
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
@@ -23,6 +28,31 @@ const HIDDEN: &str = "/.goat-volumes";
 fn mounts(request: &StartRequest) -> impl Iterator<Item = &model::Mount> {
     let is_here = |mount: &&model::Mount| !request.arriving_volumes.contains(&request.source_of(mount));
     request.spec.mounts.iter().filter(|mount| !mount.subpath.is_empty()).filter(is_here)
+}
+
+/// Lets Docker fill the volumes of which a task mounts the whole as well. It would not once they have the directory of a subpath.
+pub(super) async fn fill_whole_volumes(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    fill: &Arc<Fill>,
+) -> Result<(), Error> {
+    let may_copy = |mount: &model::Mount| mount.volume.as_ref().is_none_or(|volume| !volume.no_copy);
+    let has_subpath = |whole: &model::Mount| mounts(request).any(|mount| mount.source == whole.source);
+    for whole in request.spec.mounts.iter().filter(|it| it.subpath.is_empty() && may_copy(it) && has_subpath(it)) {
+        let volume = request.source_of(whole);
+        let name = format!("goat-fill-{}-{volume}", runtime.node);
+        // An agent that was interrupted has left its container.
+        runtime.remove_by_name(&name).await?;
+        let mount = volumes::with_labels(options::mount(whole, volume), whole, request);
+        let body = unstarted_container(runtime, &request.spec.image, mount);
+        let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
+        let client = runtime.client()?.with_timeout(timeouts::UNLIMITED);
+        let create = fill.clone().create_container(runtime, client, options, body);
+        let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await?;
+        created.map_err(|error| DockerError::from(error).into_create_error())?;
+        runtime.remove_by_name(&name).await?;
+    }
+    Ok(())
 }
 
 /// Creates the missing volumes and directories. Fails if a directory is a link, which the node would follow.
