@@ -3,6 +3,9 @@
 /// The registry of images whose reference names no host.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
 
+/// No valid reference has a space.
+const UNTAGGED: &str = " (untagged)";
+
 /// The parts of an image reference, which are not validated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageReference<'a> {
@@ -57,6 +60,17 @@ pub fn canonical_reference(image: &str) -> String {
 pub fn listed_reference(image: &str) -> String {
     let reference = ImageReference::split(image);
     canonical_reference(&image[reference.name.len() - reference.short_name().len()..])
+}
+
+/// Returns the name under which a node lists the image of a running task after it has lost its [`listed_reference`], as by a prune.
+/// No task can start from that entry. It only tells which volumes the image declares.
+pub fn untagged_reference(listed: &str) -> String {
+    format!("{listed}{UNTAGGED}")
+}
+
+/// Returns the reference with which a task got the image that a node lists under this name.
+pub fn reference_of_tasks(name: &str) -> &str {
+    name.strip_suffix(UNTAGGED).unwrap_or(name)
 }
 
 /// Returns the name that images have for a processor architecture, from the kernel's name.

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-use goat_core::model::image::listed_reference;
+use goat_core::model::image::{listed_reference, reference_of_tasks};
 use goat_core::model::template;
 use goat_core::model::text::list;
 use goat_core::model::transfer::TransferKind;
@@ -281,7 +281,7 @@ pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator
 pub fn declared_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
     let reference = listed_reference(&spec.image_reference());
     let mut images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
-    let image = images.find(|image| image.reference == reference && !image.volumes.is_empty());
+    let image = images.find(|image| reference_of_tasks(&image.reference) == reference && !image.volumes.is_empty());
     image.into_iter().flat_map(|image| &image.volumes)
 }
 

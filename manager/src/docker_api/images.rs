@@ -31,7 +31,9 @@ pub(super) async fn list(call: Call) -> Reply {
     let images: BTreeMap<_, _> = {
         let state = group.view().read();
         let images = state.nodes().take(MAX_NODES).flat_map(|node| &node.inventory.images);
-        images.map(|image| (image.reference.clone(), image.size_bytes)).collect()
+        let named =
+            images.filter(|image| goat_core::model::image::reference_of_tasks(&image.reference) == image.reference);
+        named.map(|image| (image.reference.clone(), image.size_bytes)).collect()
     };
     response::ok(&images.into_iter().take(MAX_IMAGES).map(describe).collect())
 }

@@ -253,7 +253,14 @@ def test_a_removal_names_the_volume_of_an_image(cluster: Cluster, project: Proje
     project.write({"db": service(image="declaring")})
     project.apply()
     project.write({"web": service()})
-    wait_until("the plan names the loss", lambda: 'deletes its data in "/data"' in project.apply("--prune", "--dry-run"))
+    # A prune takes all names but one from an image that is in use.
+    node = cluster.running(f"{project.name}-db")[0]["node"]
+    cluster.docker(node, "/images/declaring/tag?repo=another", "-X", "POST")
+    cluster.docker(node, "/images/declaring", "-X", "DELETE")
+    wait_until("the node has noticed that", lambda: "declaring:latest (untagged)" in cluster.goatctl("node", "inspect", node))
+    for other in set(WORKERS) - {node}:
+        cluster.docker(other, "/images/declaring?force=1", "-X", "DELETE")
+    expect(project.apply("--prune", "--dry-run"), 'deletes its data in "/data"')
     expect(cluster.attempt("task", "stop", f"{project.name}-db.1").stderr, 'loses its data in "/data"')
     expect(cluster.attempt("stack", "rm", project.name).stderr, 'loses its data in "/data"')
 

@@ -356,7 +356,9 @@ impl Runtime for DockerRuntime {
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
-        images::list(&self.client()?, &self.declared_volumes).await
+        let mut listed = images::list(&self.client()?, &self.declared_volumes).await?;
+        images::untagged::add(self, &mut listed).await?;
+        Ok(listed)
     }
 
     async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {

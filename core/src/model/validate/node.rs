@@ -102,7 +102,7 @@ pub fn used_and_largest_images(mut images: Vec<ImageInfo>, used: &BTreeSet<Strin
     if images.len() > MAX_IMAGES {
         // Ties are broken by reference, so that the same images are selected each time.
         images.sort_by_cached_key(|image| {
-            let is_used = used.contains(&image.reference);
+            let is_used = used.contains(crate::model::image::reference_of_tasks(&image.reference));
             let may_have_data = is_used && !image.volumes.is_empty();
             (Reverse((may_have_data, is_used, image.size_bytes)), image.reference.clone())
         });

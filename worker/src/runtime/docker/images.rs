@@ -5,6 +5,7 @@ mod load;
 pub(super) mod login;
 pub(super) mod pulled_images;
 pub(super) mod registry_credentials;
+pub(super) mod untagged;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -37,7 +37,7 @@ impl DeclaredVolumes {
 }
 
 /// Returns the paths in order, and as Docker lists them among the mounts of a container.
-fn as_mounted(declared: &[String]) -> Vec<String> {
+pub(super) fn as_mounted(declared: &[String]) -> Vec<String> {
     let cleaned = declared.iter().map(|path| PathBuf::from_iter(Path::new(path).components()).display().to_string());
     BTreeSet::from_iter(cleaned).into_iter().collect()
 }
