@@ -128,6 +128,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
             versions::collect(context, &stack).await?;
             if !args.wait.wait.detach {
                 additions.sent.report_conflicts(&context.client).await;
+                image_volumes::check_pulled(&context.client, &planned, &current, &mut findings).await?;
             }
             return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
         }

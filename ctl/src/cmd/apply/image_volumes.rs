@@ -5,12 +5,14 @@ use std::path::Path;
 
 use goat_core::model::volume::loses_image_volume;
 use goat_core::model::{Mode, Mount, ServiceSpec};
+use goat_core::service_restore::CurrentService;
+use goat_proto::v1::Node;
 
 use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
 use crate::cmd::bypassed_volumes;
-use crate::cmd::changed_mounts::{describe, has_tasks, image_data_loss, lost_paths, source_of};
+use crate::cmd::changed_mounts::{KnownData, describe, has_tasks, image_data_loss, lost_paths, source_of};
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::exit::Failure;
 
@@ -42,16 +44,7 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     }
     for (before, after) in changes {
         let name = &before.name;
-        for path in lost_paths(&nodes, after).filter(|path| lost_paths(&nodes, before).all(|old| old != *path)) {
-            let has_data =
-                |mount: &&Mount| Path::new(path).starts_with(&mount.target) && comparison.known.has(mount, before);
-            if let Some(outer) = before.mounts.iter().find(has_data) {
-                let hidden = describe(&source_of(outer, before));
-                findings.warn(format!(
-                    "the image of {name} declares a volume at {path:?}, which hides what {hidden} has there"
-                ));
-            }
-        }
+        warn_of_hidden_data(&nodes, comparison.known, before, after, findings);
         for warning in bypassed_volumes::warnings(client, &nodes, before).await {
             findings.warn(warning);
         }
@@ -66,4 +59,43 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
         }
     }
     Ok(())
+}
+
+/// Repeats the check of new images after an update. Only a node that has pulled one knows its volumes.
+pub async fn check_pulled(
+    client: &Client,
+    planned: &[PlannedService],
+    current: &[CurrentService],
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let specs = planned.iter().filter_map(PlannedService::new_spec);
+    let mut changes: Vec<_> = specs.filter_map(|spec| Some((current_spec(current, &spec.name)?, spec))).collect();
+    changes.retain(|(before, after)| before.image_reference() != after.image_reference() && !before.mounts.is_empty());
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let (nodes, known) = (client.list_nodes(None).await?.nodes, KnownData::read(client).await?);
+    for (before, after) in changes {
+        warn_of_hidden_data(&nodes, &known, before, after, findings);
+    }
+    findings.report(false)
+}
+
+fn warn_of_hidden_data(
+    nodes: &[Node],
+    known: &KnownData,
+    before: &ServiceSpec,
+    after: &ServiceSpec,
+    findings: &mut Findings,
+) {
+    for path in lost_paths(nodes, after).filter(|path| lost_paths(nodes, before).all(|old| old != *path)) {
+        let has_data = |mount: &&Mount| Path::new(path).starts_with(&mount.target) && known.has(mount, before);
+        if let Some(outer) = before.mounts.iter().find(has_data) {
+            let (name, hidden) = (&before.name, describe(&source_of(outer, before)));
+            findings.warn(format!(
+                "the image of {name} declares a volume at {path:?}, which hides what {hidden} has there; if that is data, go back \
+                 to the earlier image, or mount that directory at exactly this path as a subpath"
+            ));
+        }
+    }
 }
