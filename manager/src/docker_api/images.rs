@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use goat_core::model::image::reference_of_tasks;
 use serde_json::{Value, json};
 
 use super::request::Call;
@@ -31,8 +32,7 @@ pub(super) async fn list(call: Call) -> Reply {
     let images: BTreeMap<_, _> = {
         let state = group.view().read();
         let images = state.nodes().take(MAX_NODES).flat_map(|node| &node.inventory.images);
-        let named =
-            images.filter(|image| goat_core::model::image::reference_of_tasks(&image.reference) == image.reference);
+        let named = images.filter(|image| reference_of_tasks(&image.reference) == image.reference);
         named.map(|image| (image.reference.clone(), image.size_bytes)).collect()
     };
     response::ok(&images.into_iter().take(MAX_IMAGES).map(describe).collect())
