@@ -60,6 +60,18 @@ struct Additions {
 }
 
 impl Additions {
+    /// Names the risks to data that only the nodes could find.
+    async fn after_success(
+        &self,
+        context: &CommandContext,
+        planned: &[PlannedService],
+        before: &[CurrentService],
+        findings: &mut Findings,
+    ) -> Result<(), Failure> {
+        self.sent.report_conflicts(&context.client).await;
+        image_volumes::check_pulled(&context.client, planned, before, findings).await
+    }
+
     /// Takes back or names what a failed rollout has left of them.
     async fn after_failure(&self, context: &CommandContext, planned: &[PlannedService], before: &[CurrentService]) {
         self.backups.take_back_commands(context, planned, before).await;
@@ -127,8 +139,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         if is_done {
             versions::collect(context, &stack).await?;
             if !args.wait.wait.detach {
-                additions.sent.report_conflicts(&context.client).await;
-                image_volumes::check_pulled(&context.client, &planned, &current, &mut findings).await?;
+                additions.after_success(context, &planned, &current, &mut findings).await?;
             }
             return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
         }
