@@ -89,19 +89,20 @@ impl LocalVolume {
         durable::read(&self.copy_path()?).ok().flatten()
     }
 
-    /// Returns the version at which a cluster has filled the volume, or else the fencing token of its first task.
-    pub(crate) fn first_use(&self, cluster: &str) -> Option<u64> {
-        self.token_in(FIRST_USE_FILE, cluster)
+    /// Returns the cluster that has filled the volume with the version of that, or else that of its first task with the fencing token.
+    pub(crate) fn first_user(&self) -> Option<(String, u64)> {
+        self.use_in(FIRST_USE_FILE)
     }
 
     /// Returns the fencing token of the last task of a cluster, or the version of a later transfer.
     pub(crate) fn last_use(&self, cluster: &str) -> Option<u64> {
-        self.token_in(USE_FILE, cluster).max(self.first_use(cluster))
+        let uses = [USE_FILE, FIRST_USE_FILE].into_iter().filter_map(|file| self.use_in(file));
+        uses.filter(|(user, _)| user == cluster).map(|(_, token)| token).max()
     }
 
-    fn token_in(&self, file: &str, cluster: &str) -> Option<u64> {
+    fn use_in(&self, file: &str) -> Option<(String, u64)> {
         let record: UseRecord = durable::read(&self.dir.as_ref()?.with_file_name(file)).ok().flatten()?;
-        (record.cluster.to_string() == cluster).then_some(record.fencing_token)
+        Some((record.cluster.to_string(), record.fencing_token))
     }
 
     /// Raises the number of backups. Returns the record only if it is on the disk.

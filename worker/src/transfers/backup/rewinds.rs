@@ -35,14 +35,23 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     // A new cluster on an old machine may have found the copy that a move of the former one had left.
     let newest = own.last().copied().or_else(|| earlier.iter().rfind(|it| it.stored().life == origin.life));
     let cluster = newest.map(|it| it.stored().cluster).unwrap_or_default();
-    let (copy, first_use) = blocking(move || Ok((volume.copy_record(), volume.first_use(&cluster)))).await?;
+    let (copy, filled) = blocking(move || Ok((volume.copy_record(), volume.first_user()))).await?;
+    let first_use = filled.as_ref().filter(|(filler, _)| *filler == cluster).map(|(_, first_use)| *first_use);
     // A confirmation also holds if the node could record nothing.
     let last_confirmed = own.iter().rposition(|it| it.stored().is_confirmed).unwrap_or(0);
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
     let id = copy.as_ref().map_or("", |copy| copy.id.as_str());
     let later = backup_of_later_copy(newest.as_slice(), first_use, id, origin.node);
-    let Some(newer) = ahead.or(later) else {
+    // Only the first backup of a cluster can be of a copy that it has merely found.
+    let is_first = own.is_empty() && newest.is_some();
+    let after_leaving = match (&copy, &filled) {
+        (Some(copy), Some((filler, first_use))) if is_first && *filler != origin.cluster => {
+            backup_after_leaving(earlier, &copy.id, copy.backups, filler, *first_use)
+        }
+        _ => None,
+    };
+    let Some(newer) = ahead.or(later).or(after_leaving) else {
         return Ok(());
     };
     warn!(volume = name, backup = newer.id, "a volume is older than its backup, as on an older image of the disk");
@@ -60,6 +69,29 @@ fn backup_of_later_copy<'a>(
     let newest = *own.last()?;
     let is_of_other_copy = newest.is_of_other_node(node) && !newest.is_ahead_of(copy, 0);
     (is_of_other_copy && newest.was_used_after(first_use?)).then_some(newest)
+}
+
+/// Returns the newest backup, of whichever life and cluster, if the data has gone on without a copy that the cluster `filler` has made.
+fn backup_after_leaving<'a>(
+    earlier: &'a [Snapshot],
+    copy: &str,
+    backups: u64,
+    filler: &str,
+    first_use: u64,
+) -> Option<&'a Snapshot> {
+    let newest = earlier.last()?;
+    let is_of_filler = |it: &Snapshot| it.stored().cluster == filler;
+    let has_gone_on = if newest.is_ahead_of(copy, backups) {
+        true
+    } else if !newest.is_of_other_copy(copy) {
+        false
+    } else if is_of_filler(newest) {
+        newest.was_used_after(first_use)
+    } else {
+        // A cluster that has saved nothing may have restored that very backup, and written more.
+        earlier.iter().any(is_of_filler)
+    };
+    has_gone_on.then_some(newest)
 }
 
 /// Refuses to save the data of a load that has not succeeded without a user's word, whatever the managers know of it.
@@ -120,6 +152,27 @@ async fn begin_life(job: &Job<'_>, name: &str, origin: &Origin<'_>) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_found_copy_is_left_if_the_data_has_gone_on_without_it() {
+        let backup = |cluster: &str, copy: &str, former: &[String]| -> Snapshot {
+            let mut tags = copy_tags(copy, 1, former);
+            tags.extend([format!("cluster={cluster}"), use_tag(20)]);
+            serde_json::from_value(serde_json::json!({ "id": copy, "time": "", "tags": tags })).expect("it is valid")
+        };
+        let found = || backup("first", "found", &[]);
+        for (case, earlier, first_use, is_left) in [
+            ("saved last", vec![backup("first", "other", &[]), found()], 10, false),
+            ("found by the last cluster", vec![found(), backup("second", "found", &[])], 10, false),
+            ("moved here since", vec![backup("first", "other", &[])], 30, false),
+            ("restored and never saved", vec![backup("earlier", "other", &[])], 10, false),
+            ("moved away", vec![found(), backup("first", "other", &[])], 10, true),
+            ("restored elsewhere", vec![found(), backup("second", "other", &[])], 30, true),
+            ("replaced by an import", vec![found(), backup("first", "other", &["found".into()])], 30, true),
+        ] {
+            assert_eq!(backup_after_leaving(&earlier, "found", 1, "first", first_use).is_some(), is_left, "{case}");
+        }
+    }
 
     #[test]
     fn only_a_copy_that_was_filled_since_continues_the_backups_of_another_node() {

@@ -136,6 +136,11 @@ impl Snapshot {
         self.value(NODE_TAG).parse::<NodeId>().is_ok_and(|node| node != own)
     }
 
+    /// A backup of an earlier release names no copy.
+    pub fn is_of_other_copy(&self, own: &str) -> bool {
+        !["", own].contains(&self.value(COPY_TAG))
+    }
+
     /// Whether a new backup has the same life and cluster.
     pub fn is_continued_by(&self, origin: &Origin<'_>) -> bool {
         let stored = self.stored();
