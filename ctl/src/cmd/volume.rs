@@ -1,6 +1,7 @@
 //! `volume`: lists and deletes local volumes. Only a move, a restore or an import with `--force` also deletes the data of one.
 
 pub mod backup;
+pub mod databases;
 pub mod export;
 mod gzip;
 pub mod import;

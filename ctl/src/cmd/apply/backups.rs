@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::restore::current_services;
-use crate::cmd::volume::{backup, parts};
+use crate::cmd::volume::{backup, databases, parts};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
@@ -121,6 +121,7 @@ impl BackupChanges {
             if let Some(settings) = settings {
                 backup::warn_about_dump(name, &settings.dump_command);
                 backup::warn_about_load(name, &settings.load_command);
+                databases::warn_if_other(name, &settings.dump_command, &settings.load_command);
             }
             backup::set(client, name, settings.clone(), false).await?;
         }

@@ -130,6 +130,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         warn_about_dump(&name, &settings.dump_command);
         parts::warn_about_dump(present_specs(client).await?.iter(), &name);
     }
+    super::databases::warn_if_other(&name, &settings.dump_command, &settings.load_command);
     if args.schedule.is_some() {
         return schedule(context, &name, settings).await;
     }

@@ -6,12 +6,13 @@ use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_core::volumes::pg_restore;
 use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{
-    Backup, BackupStore, ForgetVolumeRequest, Node, RestoreVolumeRequest, Transfer, Volume, VolumeBackups,
+    Backup, BackupSettings, BackupStore, ForgetVolumeRequest, Node, RestoreVolumeRequest, Transfer, Volume,
+    VolumeBackups,
 };
 
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{missing_task, nested, parts, set_aside, steps};
+use super::{databases, missing_task, nested, parts, set_aside, steps};
 use crate::cli::{ConvergeFlags, RestoreArgs};
 use crate::client::{Client, Control, TransfersClient, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
@@ -57,11 +58,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
             Failure::usage("--service is only for a dump").with_hint("omit it, or name the command with --load")
         );
     }
-    backup::warn_about_load(&name, &load_command);
-    if keeps_later_tables(&load_command) && !wait.wait.quiet {
-        print_stderr(LATER_TABLES_NOTE);
-        print_stderr(OPEN_CONNECTIONS_NOTE);
-    }
+    describe_risks(&name, &load_command, &known, wait.wait.quiet);
     let volumes = context.client.list_volumes().await?;
     if !load_command.is_empty()
         && new_name.is_none()
@@ -99,6 +96,19 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         }
         false => failure,
     })
+}
+
+/// Says what a load command may leave undone.
+fn describe_risks(name: &str, load_command: &[String], known: &BackupSettings, is_quiet: bool) {
+    backup::warn_about_load(name, load_command);
+    // Another command may be meant for another database, as in a rehearsal.
+    if load_command == known.load_command {
+        databases::warn_if_other(name, &known.dump_command, load_command);
+    }
+    if keeps_later_tables(load_command) && !is_quiet {
+        print_stderr(LATER_TABLES_NOTE);
+        print_stderr(OPEN_CONNECTIONS_NOTE);
+    }
 }
 
 fn warn_if_empty(flag: &str, value: Option<&str>) {

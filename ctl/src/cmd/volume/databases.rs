@@ -1,0 +1,108 @@
+//! Compares the database that pg_dump reads with the one that the load writes. It is no shell, so it is silent about variables.
+
+use crate::exit::print_stderr;
+
+/// The options of pg_dump whose value is the next word, as far as a last word could be taken for the database.
+const VALUE_OPTIONS: [&str; 26] = [
+    "-e",
+    "-E",
+    "-f",
+    "-F",
+    "-h",
+    "-j",
+    "-n",
+    "-N",
+    "-p",
+    "-S",
+    "-t",
+    "-T",
+    "-U",
+    "-Z",
+    "--compress",
+    "--encoding",
+    "--exclude-schema",
+    "--exclude-table",
+    "--exclude-table-data",
+    "--format",
+    "--host",
+    "--port",
+    "--role",
+    "--schema",
+    "--table",
+    "--username",
+];
+
+/// Warns if the rows would arrive in another database, with exit code 0.
+pub fn warn_if_other(volume: &str, dump: &[String], load: &[String]) {
+    if let Some(database) = missed_database(dump, load) {
+        print_stderr(&format!(
+            "warning: the dump of {volume} is of the database {database}, which its load does not name, so the rows may arrive in \
+             another one; add `-d {database}` to the load"
+        ));
+    }
+}
+
+fn missed_database<'a>(dump: &'a [String], load: &[String]) -> Option<&'a str> {
+    let database = database_of(dump)?;
+    let line = load.join(" ");
+    let words: Vec<&str> = line.split(|letter: char| !is_name_part(letter)).collect();
+    let is_client = words.contains(&"psql") || words.contains(&"pg_restore");
+    // With --create, the dump names its database.
+    let creates =
+        |word: &str| word == "--create" || (!word.starts_with("--") && word.starts_with('-') && word.contains('C'));
+    let is_chosen_elsewhere =
+        line.contains('$') || words.iter().copied().chain(dump.iter().map(String::as_str)).any(creates);
+    let is_named = words.iter().any(|word| *word == database || word.strip_prefix("-d") == Some(database));
+    (is_client && !is_chosen_elsewhere && !is_named).then_some(database)
+}
+
+/// Returns the database that a call of pg_dump names by a plain word.
+fn database_of(dump: &[String]) -> Option<&str> {
+    let (program, arguments) = dump.split_first()?;
+    if !program.ends_with("pg_dump") {
+        return None;
+    }
+    let mut words = arguments.iter().map(String::as_str);
+    let mut database = None;
+    while let Some(word) = words.next() {
+        if word == "-d" || word == "--dbname" {
+            database = words.next();
+        } else if let Some(value) = word.strip_prefix("--dbname=") {
+            database = Some(value);
+        } else if VALUE_OPTIONS.contains(&word) {
+            words.next();
+        } else if !word.starts_with('-') {
+            database = Some(word);
+        }
+    }
+    database.filter(|name| name.chars().all(is_name_part))
+}
+
+fn is_name_part(letter: char) -> bool {
+    letter.is_alphanumeric() || matches!(letter, '_' | '-')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_load_that_does_not_name_the_database_of_its_dump_is_found() {
+        for (dump, load, expected) in [
+            ("pg_dump -U postgres app", "psql -U postgres", Some("app")),
+            ("pg_dump -d app -Fc -U postgres", "pg_restore -U postgres -d postgres --clean", Some("app")),
+            ("pg_dump --dbname=app", "psql app2", Some("app")),
+            ("pg_dump -U postgres -Fc app", "pg_restore -U postgres -dapp", None),
+            ("pg_dump -U postgres -Fc app", "pg_restore -d postgres --create", None),
+            ("pg_dump -C app", "psql", None),
+            ("pg_dump app", "psql --dbname=app", None),
+            ("pg_dump app", "sh -c psql $POSTGRES_DB", None),
+            ("pg_dump app", "/load.sh", None),
+            ("pg_dump -U app", "psql", None),
+            ("pg_dumpall -U postgres", "psql", None),
+        ] {
+            let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
+            assert_eq!(missed_database(&words(dump), &words(load)), expected, "{dump}; {load}");
+        }
+    }
+}
