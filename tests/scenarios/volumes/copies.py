@@ -105,15 +105,19 @@ def test_a_volume_that_was_used_after_the_snapshot_is_named_and_not_pruned(clust
     assert "later" in cluster.goatctl("volume", "prune", "--force")
 
 
-def test_the_volume_of_a_global_service_on_a_node_that_returns_late_is_not_pruned(cluster: Cluster, directory: Path) -> None:
+def test_the_volumes_of_a_global_service_and_of_an_import_on_a_late_node_are_not_pruned(cluster: Cluster, directory: Path) -> None:
     late = next(worker for worker in WORKERS if worker != cluster.node_of("data"))
+    (directory / "files").mkdir()
+    (directory / "files/db").write_text("rows")
+    cluster.goatctl("volume", "import", "older", directory / "files", "--to", late)
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.goatctl("volume", "import", "older", directory / "files", "--force")
     cluster.create_container_service("logs", ":", "--mount", "later:/data", "--mode", "global", "--constraint", f"node.name=={late}")
     cluster.testcluster("kill", late, "--with-tasks")
     recover(cluster, directory / "snapshot")
     cluster.repair()
     wait_until("status names the volume", lambda: "no service mounts the volume later" in cluster.goatctl("status"))
-    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
+    expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays", "older stays")
     cluster.goatctl("volume", "move", "later", "--to", cluster.node_of("data"))
     expect(cluster.attempt("volume", "prune", "--force").stderr, "later stays")
 

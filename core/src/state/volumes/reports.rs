@@ -212,8 +212,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
 
 /// Whether a volume that no service mounts was used, or created again, after the snapshot from which the managers were recovered.
 fn shows_unknown_user(state: &State, row: &Volume, found: &FoundVolume) -> bool {
-    // Global services and transfers record no use.
-    let is_other_life = state.pending_restore().is_some() && life_after(state, row, found) != row.life;
+    // Global services and transfers record no use, and the node may return long after the recovery.
+    let is_other_life = row.life.is_some() && !row.is_unconfirmed && life_after(state, row, found) != row.life;
     state.format() >= LIVES_FORMAT
         && (is_other_life || use_of(state, found) > row.last_use)
         && state.services_mounting(&row.name).next().is_none()
