@@ -241,8 +241,8 @@ pub fn loses_image_volume(spec: &ServiceSpec, path: &str) -> bool {
 /// Returns the paths for which [`loses_image_volume`] holds, by the images of a task's node.
 pub fn lost_image_volumes<'a>(spec: &'a ServiceSpec, images: &'a [super::ImageInfo]) -> impl Iterator<Item = &'a str> {
     let reference = super::image::listed_reference(&spec.image_reference());
-    let image = images.iter().find(|image| super::image::reference_of_tasks(&image.reference) == reference);
-    let paths = image.into_iter().flat_map(|image| &image.volumes);
+    let entries = images.iter().filter(move |image| super::image::reference_of_tasks(&image.reference) == reference);
+    let paths = entries.flat_map(|image| &image.volumes);
     paths.map(String::as_str).filter(move |path| loses_image_volume(spec, path))
 }
 

@@ -280,9 +280,9 @@ pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator
 /// Returns the paths at which the image of a spec declares a volume, if a node has reported it.
 pub fn declared_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
     let reference = listed_reference(&spec.image_reference());
-    let mut images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
-    let image = images.find(|image| reference_of_tasks(&image.reference) == reference && !image.volumes.is_empty());
-    image.into_iter().flat_map(|image| &image.volumes)
+    let images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
+    let entries = images.filter(|image| reference_of_tasks(&image.reference) == reference);
+    entries.flat_map(|image| &image.volumes).collect::<BTreeSet<_>>().into_iter()
 }
 
 /// A new mount that takes the place of files which a task has in the volume of its image.

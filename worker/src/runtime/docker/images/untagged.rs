@@ -3,7 +3,7 @@
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use goat_core::model::ImageInfo;
-use goat_core::model::image::{listed_reference, untagged_reference};
+use goat_core::model::image::{listed_reference, reference_of_tasks, untagged_reference};
 
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
@@ -19,11 +19,13 @@ pub(in crate::runtime::docker) async fn add(runtime: &DockerRuntime, images: &mu
         let inspected = call_if_exists(timeouts::INSPECT, client.inspect_container(&id, None)).await?;
         let Some(config) = inspected.and_then(|inspected| inspected.config) else { continue };
         let listed = listed_reference(&config.image.unwrap_or_default());
-        let reference = untagged_reference(&listed);
         // The configuration of a container has the volumes of its image.
-        let volumes = super::declared_volumes::as_mounted(&config.volumes.unwrap_or_default());
-        if !volumes.is_empty() && images.iter().all(|image| image.reference != listed && image.reference != reference) {
-            images.push(ImageInfo { reference, size_bytes: 0, volumes });
+        let mut volumes = super::declared_volumes::as_mounted(&config.volumes.unwrap_or_default());
+        // The reference may lead to another image now, or another task may have added this one.
+        let entries = || images.iter().filter(|image| reference_of_tasks(&image.reference) == listed);
+        volumes.retain(|path| entries().all(|image| !image.volumes.contains(path)));
+        if !volumes.is_empty() {
+            images.push(ImageInfo { reference: untagged_reference(&listed), size_bytes: 0, volumes });
         }
     }
     images.sort_by(|a, b| a.reference.cmp(&b.reference));
