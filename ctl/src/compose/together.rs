@@ -6,7 +6,7 @@ use goat_core::model::{Constraint, Mode, ServiceSpec, volume};
 
 use super::{Context, StackService};
 
-/// What keeps services on one node.
+/// A thing that keeps the services which share it on one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
     Volume(String),
