@@ -105,6 +105,8 @@ pub struct DockerRuntime {
     fill_locks: volume_access::VolumeLocks,
     /// The requests that hold such locks. They outlast their tasks, and end with Docker's answer or with the agent.
     fills: TaskSet,
+    /// The volumes that this run of the agent has asked for, and with which no container could be created yet.
+    unused_volumes: Mutex<BTreeSet<String>>,
     disks: Arc<disks::Disks>,
     containerd_root: PathBuf,
     pushed_images: Images,
@@ -140,6 +142,7 @@ impl DockerRuntime {
             volume_locks: volume_access::VolumeLocks::default(),
             fill_locks: volume_access::VolumeLocks::default(),
             fills: TaskSet::new("fills"),
+            unused_volumes: Mutex::default(),
             disks: Arc::new(disks::Disks::open(root.join("disks.json"))),
             containerd_root: CONTAINERD_ROOT.into(),
             pushed_images: Images::default(),

@@ -48,6 +48,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             }
         }
         if created.is_ok() {
+            runtime.unused_volumes.lock().retain(|volume| !names.contains(volume));
             fill = None;
             resume::check_paths(runtime, request).await?;
             log_server::check(runtime, request).await?;

@@ -1,5 +1,5 @@
 //! Docker fills an empty volume from the image while it creates a container, and never returns to a volume that has any file.
-//! So nobody may use such a volume before the fill has ended, and one that has failed must leave it empty.
+//! So nobody may use such a volume before the fill has ended, and one that has failed must leave a new volume empty.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ const USING_STATES: [&str; 4] = ["created", "running", "paused", "restarting"];
 /// The volumes that Docker may fill for a new container.
 pub(super) struct Fill {
     _locks: Vec<OwnedMutexGuard<()>>,
-    /// The directories of those that no other container mounts. Any file that appears there is from the image.
+    /// The directories of those that no container has had yet. Nobody else is expected to write there.
     unused_dirs: Vec<PathBuf>,
 }
 
@@ -43,6 +43,7 @@ impl Fill {
                 // Docker mounts a device at that directory, and its files are those of the user.
                 if mount.volume.as_ref().is_none_or(|volume| volume.options.is_empty()) {
                     unused_dirs.extend(dir_of_new(runtime, name).await?);
+                    runtime.unused_volumes.lock().insert(name.clone());
                 }
                 continue;
             };
@@ -51,7 +52,9 @@ impl Fill {
                 continue;
             }
             may_fill = true;
-            if volumes::containers_with(runtime, name, &USING_STATES).await?.is_empty() {
+            // A volume that was in use may be empty, and get a file from a person or a program at any moment.
+            let is_unused = runtime.unused_volumes.lock().contains(name);
+            if is_unused && volumes::containers_with(runtime, name, &USING_STATES).await?.is_empty() {
                 unused_dirs.push(dir.to_owned());
             }
         }
@@ -198,6 +201,18 @@ mod tests {
         let mounts = vec![Mount { source: "photos".into(), target: "/photos".into(), volume, ..Mount::default() }];
         let request = request(5, ServiceSpec { mounts, ..ServiceSpec::default() });
         let fill = Fill::prepare(&machine.runtime, &request, &[], Vec::new()).await.expect("Docker is not asked");
+        assert_eq!(fill.expect("Docker may fill it").unused_dirs, [] as [PathBuf; 0]);
+    }
+
+    #[tokio::test]
+    async fn an_empty_volume_that_was_there_before_is_never_emptied() {
+        let machine = Machine::new();
+        std::fs::create_dir_all(machine.files_of("uploads")).expect("created");
+        let mountpoint = machine.files_of("uploads").display().to_string();
+        let existing = [Volume { name: "uploads".into(), driver: "local".into(), mountpoint, ..Volume::default() }];
+        let mounts = vec![Mount { source: "uploads".into(), target: "/uploads".into(), ..Mount::default() }];
+        let request = request(5, ServiceSpec { mounts, ..ServiceSpec::default() });
+        let fill = Fill::prepare(&machine.runtime, &request, &existing, Vec::new()).await.expect("Docker is not asked");
         assert_eq!(fill.expect("Docker may fill it").unused_dirs, [] as [PathBuf; 0]);
     }
 
