@@ -82,7 +82,9 @@ def test_a_subpath_does_not_keep_a_new_volume_from_the_files_of_its_image(projec
     project.cluster.add_image("php:1", [page.parent])
     uploads = {"type": "volume", "source": "www", "target": "/uploads", "volume": {"subpath": "uploads", "nocopy": True}}
     php = service(f"www:{page.parent}", uploads, image="php:1")
-    project.write({"php": php, "ftp": service(uploads, depends_on=["php"]), "cdn": service(uploads)}, volumes={"www": {}})
+    project.write({"php": php, "ftp": service(uploads)}, volumes={"www": {}})
+    expect(project.apply("--dry-run"), "add shop-php to the `depends_on` of shop-ftp")
+    project.write({"php": php, "ftp": service(uploads, depends_on=["php"])}, volumes={"www": {}})
     project.apply()
     assert project.inside("php", f"cat {page}") == "php"
 

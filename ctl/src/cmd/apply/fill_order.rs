@@ -37,14 +37,14 @@ fn fillers_of(
 ) -> Vec<String> {
     let Some(reader) = service.new_spec().filter(|_| service.effect == Effect::Created) else { return Vec::new() };
     let dependencies = all_dependencies(service, planned);
-    let may_follow = |other: &PlannedService| {
-        let is_earlier = dependencies.contains(&other.name) || must_precede(other, service, planned);
-        is_earlier && service.conditions().all(|(own, _)| *own != other.name)
-    };
+    let is_unawaited = |name: &String| dependencies.contains(name) && service.conditions().all(|(own, _)| own != name);
+    for writer in planned.iter().filter(|it| !dependencies.contains(&it.name)).filter_map(PlannedService::new_spec) {
+        warn_of_subpath(reader, writer, created, findings);
+    }
     // The reader may replace a service that is removed with the first changes, and a wait could then leave neither.
     let has_removal = planned.iter().any(|it| it.effect == Effect::Removed);
     let mut fillers = Vec::new();
-    for other in planned.iter().filter(|other| may_follow(other) && other.effect != Effect::Removed) {
+    for other in planned.iter().filter(|other| is_unawaited(&other.name) && other.effect != Effect::Removed) {
         // After a failed first `apply`, the writer exists, and has filled nothing yet.
         let Some(writer) = other.new_spec().or_else(|| current_spec(current, &other.name)) else { continue };
         let Some(volume) = filled_volume(writer, reader, created) else { continue };
@@ -65,20 +65,20 @@ fn fillers_of(
     fillers
 }
 
-/// Whether a writer mounts the whole of a volume, and the reader only subpaths. No `depends_on` is needed to tell whose files are meant.
-fn must_precede(writer: &PlannedService, reader: &PlannedService, planned: &[PlannedService]) -> bool {
-    let Some((whole, part)) = writer.new_spec().zip(reader.new_spec()) else { return false };
-    let is_shared = only_parts_of(part).any(|name| local_mounts(whole).any(|mount| mount.source == *name));
-    // A writer or a dependency that waits in this way itself could close a circle.
-    let dependencies = all_dependencies(writer, planned);
-    let earlier = planned.iter().filter(|it| dependencies.contains(&it.name)).filter_map(PlannedService::new_spec);
-    is_shared && earlier.chain([whole]).all(|spec| only_parts_of(spec).next().is_none())
-}
-
-/// Returns the volumes of which a service mounts only subpaths.
-fn only_parts_of(spec: &ServiceSpec) -> impl Iterator<Item = &String> {
-    let has_whole = |name: &String| local_mounts(spec).any(|mount| mount.source == *name && mount.subpath.is_empty());
-    local_mounts(spec).map(|mount| &mount.source).filter(move |name| !has_whole(name))
+/// Warns of a subpath that may come before the files of another service's image. Only the user knows whether that order matters.
+fn warn_of_subpath(reader: &ServiceSpec, writer: &ServiceSpec, created: &BTreeSet<String>, findings: &mut Findings) {
+    let has_whole =
+        |spec: &ServiceSpec, name: &str| local_mounts(spec).any(|it| it.source == name && it.subpath.is_empty());
+    if let Some(volume) = filled_volume(writer, reader, created)
+        && has_whole(writer, volume)
+        && !has_whole(reader, volume)
+    {
+        findings.warn(format!(
+            "the subpath of {0} may keep the new volume {volume} from getting the files that the image of {1} has there; if it has \
+             any, add {1} to the `depends_on` of {0}",
+            reader.name, writer.name
+        ));
+    }
 }
 
 /// Returns the names of the services on which one depends, also through others.
