@@ -45,11 +45,16 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     let later = backup_of_later_copy(newest.as_slice(), first_use, id, origin.node);
     // Only the first backup of a cluster can be of a copy that it has merely found.
     let is_first = own.is_empty() && newest.is_some();
-    let after_leaving = match (&copy, &filled) {
+    let found = match (&copy, &filled) {
         (Some(copy), Some((filler, first_use))) if is_first && *filler != origin.cluster => {
-            backup_after_leaving(earlier, &copy.id, copy.backups, filler, *first_use)
+            judge_found_copy(earlier, &copy.id, copy.backups, filler, *first_use)
         }
-        _ => None,
+        _ => FoundCopy::Latest,
+    };
+    let after_leaving = match found {
+        FoundCopy::Left => earlier.last(),
+        FoundCopy::HasRival if !origin.is_confirmed => return Err(rival_error(name, earlier)),
+        FoundCopy::HasRival | FoundCopy::Latest => None,
     };
     let Some(newer) = ahead.or(later).or(after_leaving) else {
         return Ok(());
@@ -71,27 +76,39 @@ fn backup_of_later_copy<'a>(
     (is_of_other_copy && newest.was_used_after(first_use?)).then_some(newest)
 }
 
-/// Returns the newest backup, of whichever life and cluster, if the data has gone on without a copy that the cluster `filler` has made.
-fn backup_after_leaving<'a>(
-    earlier: &'a [Snapshot],
-    copy: &str,
-    backups: u64,
-    filler: &str,
-    first_use: u64,
-) -> Option<&'a Snapshot> {
-    let newest = earlier.last()?;
-    let is_of_filler = |it: &Snapshot| it.stored().cluster == filler;
-    let has_gone_on = if newest.is_ahead_of(copy, backups) {
-        true
+/// A copy that another cluster has made, compared with the newest backup of whichever life and cluster.
+#[derive(Debug, PartialEq, Eq)]
+enum FoundCopy {
+    Latest,
+    /// The data has gone on without it.
+    Left,
+    /// A third cluster has saved its own copy. Only a user knows which of the two was a rehearsal, or came later.
+    HasRival,
+}
+
+/// `filler` is the cluster that has made the copy, at the version `first_use`.
+fn judge_found_copy(earlier: &[Snapshot], copy: &str, backups: u64, filler: &str, first_use: u64) -> FoundCopy {
+    let Some(newest) = earlier.last() else { return FoundCopy::Latest };
+    if newest.is_ahead_of(copy, backups) {
+        FoundCopy::Left
     } else if !newest.is_of_other_copy(copy) {
-        false
-    } else if is_of_filler(newest) {
-        newest.was_used_after(first_use)
+        FoundCopy::Latest
+    } else if newest.stored().cluster != filler {
+        FoundCopy::HasRival
+    } else if newest.was_used_after(first_use) {
+        FoundCopy::Left
     } else {
-        // A cluster that has saved nothing may have restored that very backup, and written more.
-        earlier.iter().any(is_of_filler)
-    };
-    has_gone_on.then_some(newest)
+        FoundCopy::Latest
+    }
+}
+
+fn rival_error(name: &str, earlier: &[Snapshot]) -> Error {
+    let id = earlier.last().map_or("", |newest| &newest.id);
+    Error::permanent(format!(
+        "the newest backup, {id:.8}, is of another cluster than the one that has left {name} on this disk, and either may be newer; \
+         if this data is the latest, keep it with `goatctl volume backup {name} --confirm`; otherwise save it with `goatctl volume \
+         export`, and run `goatctl volume restore {name} --force --backup {id:.8}`"
+    ))
 }
 
 /// Refuses to save the data of a load that has not succeeded without a user's word, whatever the managers know of it.
@@ -161,16 +178,16 @@ mod tests {
             serde_json::from_value(serde_json::json!({ "id": copy, "time": "", "tags": tags })).expect("it is valid")
         };
         let found = || backup("first", "found", &[]);
-        for (case, earlier, first_use, is_left) in [
-            ("saved last", vec![backup("first", "other", &[]), found()], 10, false),
-            ("found by the last cluster", vec![found(), backup("second", "found", &[])], 10, false),
-            ("moved here since", vec![backup("first", "other", &[])], 30, false),
-            ("restored and never saved", vec![backup("earlier", "other", &[])], 10, false),
-            ("moved away", vec![found(), backup("first", "other", &[])], 10, true),
-            ("restored elsewhere", vec![found(), backup("second", "other", &[])], 30, true),
-            ("replaced by an import", vec![found(), backup("first", "other", &["found".into()])], 30, true),
+        for (case, earlier, first_use, expected) in [
+            ("saved last", vec![backup("first", "other", &[]), found()], 10, FoundCopy::Latest),
+            ("found by the last cluster", vec![found(), backup("second", "found", &[])], 10, FoundCopy::Latest),
+            ("moved here since", vec![backup("first", "other", &[])], 30, FoundCopy::Latest),
+            ("restored and never saved", vec![backup("earlier", "other", &[])], 10, FoundCopy::HasRival),
+            ("moved away", vec![found(), backup("first", "other", &[])], 10, FoundCopy::Left),
+            ("restored elsewhere", vec![found(), backup("second", "other", &[])], 30, FoundCopy::HasRival),
+            ("replaced by an import", vec![found(), backup("first", "other", &["found".into()])], 30, FoundCopy::Left),
         ] {
-            assert_eq!(backup_after_leaving(&earlier, "found", 1, "first", first_use).is_some(), is_left, "{case}");
+            assert_eq!(judge_found_copy(&earlier, "found", 1, "first", first_use), expected, "{case}");
         }
     }
 
