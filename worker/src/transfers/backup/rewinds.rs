@@ -36,14 +36,19 @@ pub(super) async fn check(job: &Job<'_>, name: &str, origin: &Origin<'_>, earlie
     let newest = own.last().copied().or_else(|| earlier.iter().rfind(|it| it.stored().life == origin.life));
     let cluster = newest.map(|it| it.stored().cluster).unwrap_or_default();
     let (copy, filled) = blocking(move || Ok((volume.copy_record(), volume.first_user()))).await?;
-    let first_use = filled.as_ref().filter(|(filler, _)| *filler == cluster).map(|(_, first_use)| *first_use);
+    let first_use = match &filled {
+        Some((filler, first_use)) if *filler == cluster => Some(*first_use),
+        // A copy of an earlier cluster is older than all that this one has saved.
+        Some(_) if !own.is_empty() => Some(0),
+        _ => None,
+    };
     // A confirmation also holds if the node could record nothing.
     let last_confirmed = own.iter().rposition(|it| it.stored().is_confirmed).unwrap_or(0);
     let is_ahead = |it: &Snapshot| copy.as_ref().is_some_and(|copy| it.is_ahead_of(&copy.id, copy.backups));
     let ahead = own[last_confirmed..].iter().copied().rfind(|it| is_ahead(it));
     let id = copy.as_ref().map_or("", |copy| copy.id.as_str());
     let later = backup_of_later_copy(newest.as_slice(), first_use, id, origin.node);
-    // Only the first backup of a cluster can be of a copy that it has merely found.
+    // A cluster without backups of its own can compare a copy that it has found only with those of others.
     let is_first = own.is_empty() && newest.is_some();
     let found = match (&copy, &filled) {
         (Some(copy), Some((filler, first_use))) if is_first && *filler != origin.cluster => {
