@@ -14,6 +14,7 @@ mod dropped_files;
 mod fill_order;
 mod findings;
 mod image_volumes;
+mod left_copies;
 mod mounts;
 mod project;
 mod rename_rollback;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use goat_proto::v1::{MeasureVolumesRequest, Volume, VolumeSizes};
+use goat_proto::v1::{MeasureVolumesRequest, Volume, VolumeSizes, VolumeUse};
 
 use crate::client::{Client, NodeOperationsClient};
 
@@ -23,6 +23,10 @@ pub(super) struct Sizes(HashMap<String, VolumeSizes>);
 impl Sizes {
     pub fn bytes_of(&self, copy: &Volume) -> Option<u64> {
         self.0.get(&copy.node_id)?.bytes.get(&copy.name).copied()
+    }
+
+    pub fn last_use_of(&self, name: &str, node_id: &str) -> Option<&VolumeUse> {
+        self.0.get(node_id)?.last_uses.get(name)
     }
 
     /// Whether the copy's node has given no answer, although it is new enough to mark copies.
@@ -51,12 +55,21 @@ pub(super) async fn measure_for_decision(client: &Client, volumes: &[Volume]) ->
     measure_within(client, volumes, DECISION_TIMEOUT).await
 }
 
+/// For volumes that the cluster has not recorded. `by_node` has their names by the ids of their nodes.
+pub(super) async fn measure_unrecorded(client: &Client, by_node: BTreeMap<&str, Vec<String>>) -> Sizes {
+    ask_nodes(client, by_node, DECISION_TIMEOUT).await
+}
+
 async fn measure_within(client: &Client, volumes: &[Volume], timeout: Duration) -> Sizes {
     let mut by_node: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     // A manager that names no life cannot relay the question.
     for volume in volumes.iter().filter(|volume| volume.node_state == "ready" && !volume.life.is_empty()) {
         by_node.entry(&volume.node_id).or_default().push(volume.name.clone());
     }
+    ask_nodes(client, by_node, timeout).await
+}
+
+async fn ask_nodes(client: &Client, by_node: BTreeMap<&str, Vec<String>>, timeout: Duration) -> Sizes {
     let ask = async |(node, mut volumes): (&str, Vec<String>)| {
         volumes.truncate(MAX_VOLUMES_PER_NODE);
         let request = MeasureVolumesRequest { node: node.into(), volumes };

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster
 from support.programs import expect, run
-from support.projects import project_cluster
+from support.projects import Project, project_cluster, service
 from support.restic import PASSWORD
 from support.waiting import wait_until
 
@@ -147,6 +147,31 @@ def test_a_newer_copy_that_was_away_during_the_recovery_is_named(cluster: Cluste
     assert cluster.node_of("data") == home
     expect(cluster.attempt("volume", "rm", "data", "--node", target, "--force").stderr, "no other copy of data has")
     assert not has_copy(cluster, target)
+
+
+def test_a_new_cluster_does_not_start_with_the_copy_that_a_move_has_left(cluster: Cluster, directory: Path) -> None:
+    source = cluster.node_of("data")
+    target = move_and_write(cluster)
+
+    def leave_unrecorded_copy(worker: str) -> None:
+        cluster.docker(worker, "/volumes/create", "--json", '{"Name": "shop_data"}')
+        run("cp", "-aT", cluster.files("data", worker).parent, cluster.files("shop_data", worker).parent)
+
+    project = Project(cluster, directory, "shop")
+    db = service("data:/data")
+    project.write({"db": db}, volumes={"data": {}})
+    leave_unrecorded_copy(source)
+    expect(project.refusal(), f"a move has taken the volume shop_data from {source}")
+    leave_unrecorded_copy(target)
+    confined = db | {"deploy": {"placement": {"constraints": [f"node.hostname == {source}"]}}}
+    project.write({"db": confined}, volumes={"data": {}})
+    expect(project.refusal(), "which the constraints exclude")
+    project.write({"db": db}, volumes={"data": {}})
+    expect(project.apply(), f"shop_data on {source} is older than that on {target}")
+    assert project.inside("db", "cat /data/db") == "new"
+    cluster.goatctl("volume", "move", "shop_data", "--to", source, "--force", "--monitor", "0")
+    assert project.inside("db", "cat /data/db") == "new"
+    assert not cluster.files("shop_data").with_name("goat-sent").exists()
 
 
 def test_a_copy_that_was_given_up_returns_before_an_older_one(cluster: Cluster) -> None:

@@ -117,6 +117,17 @@ impl Machine {
         }
     }
 
+    /// Records that a move takes a volume to another node. The move goes on without that.
+    pub async fn set_sent(&self, name: &str) {
+        let record = async {
+            let (volume, _) = self.volume(name).await?;
+            blocking(move || Ok(volume.set_sent()?)).await
+        };
+        if let Err(error) = record.await {
+            warn!(volume = name, error = error.text, "the move of a volume could not be recorded on its node");
+        }
+    }
+
     async fn renew_copy(&self, name: &str, version: u64) -> Result<(), Error> {
         let Some(volume) = self.volumes().find_volume(name).await? else { return Ok(()) };
         let cluster = self.identity.cluster_id();

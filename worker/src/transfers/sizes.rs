@@ -30,7 +30,9 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
         if volume.is_unmarked {
             sizes.unmarked.push(name.clone());
         }
-        let Some(dir) = volume.dir else { continue };
+        let (dir, last_use) = blocking(move || Ok((volume.dir.clone(), volume.describe_last_use()))).await?;
+        sizes.last_uses.extend(last_use.map(|last_use| (name.clone(), last_use)));
+        let Some(dir) = dir else { continue };
         let is_last = index + 1 == names.len();
         let deadline = if is_last { end } else { end - end.saturating_duration_since(Instant::now()) / 2 };
         if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline, u64::MAX))).await {

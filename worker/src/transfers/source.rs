@@ -137,6 +137,14 @@ impl Source {
         }
     }
 
+    /// Lets a new cluster see that the data has left this copy. Before format 14, no task would take that mark back.
+    async fn mark_as_sent(&self, selection: &VolumeSelection) {
+        let is_recorded = self.order_of(selection).is_some_and(|order| !order.lives.is_empty());
+        if let Some(machine) = self.machine.get().filter(|_| selection.is_final && is_recorded) {
+            machine.set_sent(&selection.volume).await;
+        }
+    }
+
     /// Returns the messages that `work` adds in a thread of its own, the first one beginning as `first`.
     fn in_thread<M: Default + Send + 'static>(
         &self,
@@ -160,6 +168,7 @@ impl Source {
     async fn entries(self, request: Request<VolumeSelection>) -> Result<Messages<TreeEntries>, Status> {
         let (tree, labels) = self.open(request.extensions().get().cloned(), request.get_ref()).await?;
         self.pin(request.get_ref()).await;
+        self.mark_as_sent(request.get_ref()).await;
         let writers = if request.get_ref().is_final { Writers::Stopped } else { Writers::Running };
         self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
             scan(&tree, writers, |entry| batches.add(entry.encoded_len(), |message| message.entries.push(entry)))

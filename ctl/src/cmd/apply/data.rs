@@ -13,10 +13,12 @@ use goat_proto::v1::{FindVolumesRequest, Node, RecordVolumeRequest, Volume};
 use tokio::time::{sleep, timeout};
 
 use super::findings::Findings;
+use super::left_copies::{self, FoundCopy};
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
 use crate::cmd::changed_mounts::{earlier_copy_warning, several_copies_warning};
 use crate::cmd::clients::identify;
 use crate::cmd::node::{has_docker, is_replaced};
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::compose::{Rules, Stack};
 use crate::exit::{Exit, Failure};
@@ -155,12 +157,14 @@ async fn search(
     findings: &mut Findings,
 ) -> Result<Vec<Found>, Failure> {
     let answers = ask_all(client, names).await?;
+    let by_node = answers.iter().filter_map(|(node, answer)| Some((&*node.id, answer.clone()?)));
+    let sizes = volume_sizes::measure_unrecorded(client, by_node.filter(|(_, own)| !own.is_empty()).collect()).await;
     let mut found = Vec::new();
     for name in names {
         let mut places = Places::default();
         for (node, answer) in &answers {
             match answer {
-                Some(volumes) if volumes.contains(name) => places.with.push(node),
+                Some(volumes) if volumes.contains(name) => places.with.push((node, sizes.last_use_of(name, &node.id))),
                 Some(_) => places.without.push(node),
                 None => places.silent.push(node),
             }
@@ -175,7 +179,7 @@ async fn search(
 /// The nodes by their answers about one volume.
 #[derive(Default)]
 struct Places<'a> {
-    with: Vec<&'a Node>,
+    with: Vec<FoundCopy<'a>>,
     without: Vec<&'a Node>,
     silent: Vec<&'a Node>,
 }
@@ -205,22 +209,25 @@ impl<'a> Places<'a> {
             return Ok(None);
         }
         let is_allowed = |node: &&Node| tied.iter().all(|spec| allows(spec, node));
+        let best = left_copies::best_nodes(name, &self.with, is_allowed, findings);
         let silent: Vec<&Node> = self.silent.iter().copied().filter(is_allowed).collect();
         if !silent.is_empty() {
             findings.warn(format!(
                 "the volume {name} was found on {}; {} did not answer, and may have one with other data",
-                node_names(&self.with),
+                node_names(&best),
                 node_names(&silent)
             ));
         }
-        let allowed: Vec<&Node> = self.with.iter().copied().filter(is_allowed).collect();
-        if let ([node], _) | (_, [node]) = (&self.with[..], &allowed[..]) {
+        let allowed: Vec<&Node> = best.iter().copied().filter(is_allowed).collect();
+        if let ([node], _) | (_, [node]) = (&best[..], &allowed[..]) {
             return Ok(Some(node));
         }
-        let text = format!("a volume {name} exists on {}", node_names(&self.with));
+        let text = format!("a volume {name} exists on {}", node_names(&best));
+        let remedy = "choose one of them with `deploy: {placement: {constraints: [node.hostname == NODE]}}`";
         if self.without.iter().any(is_allowed) {
-            let remedy = "choose one of them with `deploy: {placement: {constraints: [node.hostname == NODE]}}`";
             findings.refuse(format!("{text}, and a task would start empty on another node"), remedy.into());
+        } else if self.with.iter().filter(|(node, _)| is_allowed(node)).count() > allowed.len() {
+            findings.refuse(format!("{text}, and a task could get an older copy on another node"), remedy.into());
         } else {
             findings.warn(format!("{text}; choose one of them with a constraint"));
         }
@@ -324,7 +331,7 @@ mod tests {
         let service = StackService { spec, has_replicas: false, dependencies: BTreeMap::new(), build: None };
         let stack = Stack { services: vec![service], ..Stack::default() };
         let [w1, w2] = ["w1", "w2"].map(|name| Node { name: name.into(), ..Node::default() });
-        let places = Places { with: vec![&w1], without: Vec::new(), silent: vec![&w2] };
+        let places = Places { with: vec![(&w1, None)], without: Vec::new(), silent: vec![&w2] };
         let mut findings = Findings::default();
         assert_eq!(places.choose(&stack, "data", &mut findings), Ok(Some(&w1)));
         assert!(format!("{findings:?}").contains("was found on w1; w2 did not answer"));

@@ -7,6 +7,7 @@
 //! | `goat-incomplete` | none; it exists from the start of a load until a transfer has filled the volume, or a user confirms the data |
 //! | `goat-life.json` | the volume's present life, if that is not the one in its label, and the restore or load that has brought it back |
 //! | `goat-mounted` | none; it exists if a disk was mounted at the directory for a task, until a task or a transfer finds none |
+//! | `goat-sent` | none; it exists from the last pass of a move to another node until a task or a transfer uses this copy again |
 //! | `goat-use.json` | the last task that the volume has tied to this node, by which managers find the newest of several copies |
 
 use std::collections::{BTreeSet, HashMap};
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::Volume;
 use goat_core::model::{ClusterId, LifeId, NodeId, TransferId, volume};
+use goat_proto::v1::VolumeUse;
 use goat_system::atomic_file::{self, Durability};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,6 +34,7 @@ const FIRST_USE_FILE: &str = "goat-first-use.json";
 const INCOMPLETE_FILE: &str = "goat-incomplete";
 const LIFE_FILE: &str = "goat-life.json";
 const MOUNTED_FILE: &str = "goat-mounted";
+const SENT_FILE: &str = "goat-sent";
 const USE_FILE: &str = "goat-use.json";
 /// Each former id is a tag of every backup. A load uses up two.
 const MAX_FORMER_IDS: usize = 16;
@@ -100,6 +103,26 @@ impl LocalVolume {
         uses.filter(|(user, _)| user == cluster).map(|(_, token)| token).max()
     }
 
+    /// Returns the last use of whichever cluster. `None` if nothing is recorded.
+    pub(crate) fn describe_last_use(&self) -> Option<VolumeUse> {
+        let dir = self.dir.as_ref()?;
+        let is_sent = dir.with_file_name(SENT_FILE).exists();
+        // The two records can be of different clusters, whose tokens cannot be compared.
+        let written_at = |file: &&str| dir.with_file_name(file).metadata().and_then(|found| found.modified()).ok();
+        let last_file = [FIRST_USE_FILE, USE_FILE].into_iter().max_by_key(written_at)?;
+        let Some((cluster_id, _)) = self.use_in(last_file) else {
+            return is_sent.then(|| VolumeUse { is_sent, ..VolumeUse::default() });
+        };
+        Some(VolumeUse { fencing_token: self.last_use(&cluster_id)?, cluster_id, is_sent })
+    }
+
+    /// Records that the data goes on elsewhere. The file is empty, so that it needs no block of a full disk.
+    pub(crate) fn set_sent(&self) -> Result<(), Error> {
+        let Some(dir) = &self.dir else { return Ok(()) };
+        atomic_file::replace(&dir.with_file_name(SENT_FILE), b"", Durability::Machine)
+            .map_err(|error| Error::agent(error.to_string()))
+    }
+
     fn use_in(&self, file: &str) -> Option<(String, u64)> {
         let record: UseRecord = durable::read(&self.dir.as_ref()?.with_file_name(file)).ok().flatten()?;
         Some((record.cluster.to_string(), record.fencing_token))
@@ -134,6 +157,7 @@ impl LocalVolume {
         let renewed = durable::write(&path, &record).or_else(|_| durable::remove(&path));
         renewed
             .and(durable::remove(&path.with_file_name(FIRST_USE_FILE)))
+            .and(durable::remove(&path.with_file_name(SENT_FILE)))
             .and(if has_disk { Ok(()) } else { durable::remove(&path.with_file_name(MOUNTED_FILE)) })
             .map_err(|error| Error::agent(error.to_string()))
     }
@@ -314,7 +338,10 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
 }
 
 async fn write_use(runtime: &DockerRuntime, dir: &Path, record: UseRecord) -> Result<(), Error> {
+    let sent = dir.with_file_name(SENT_FILE);
+    let unmarked = if sent.exists() { durable::remove(&sent) } else { Ok(()) };
     write(runtime, dir.with_file_name(USE_FILE), record).await?;
+    unmarked.map_err(|error| Error::agent(error.to_string()))?;
     // An image of the disk from before the first backup needs the id of the copy, too.
     let path = dir.with_file_name(COPY_FILE);
     if !path.exists() {
