@@ -84,6 +84,7 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
     let staging = tempfile::TempDir::with_prefix_in(PARTIAL, to.parent().unwrap_or(to)).map_err(failed(to))?;
     let archive = tempfile::tempfile_in(&staging).map_err(failed(to))?;
     fetch(client, task, path, &archive, to).await?;
+    check_has_content(&archive, path)?;
     unpack(&archive, staging.path()).map_err(failed(to))?;
     let unpacked = staging.path().join(name);
     if let Ok(target) = unpacked.read_link() {
@@ -101,6 +102,19 @@ async fn download(client: &Client, task: &str, path: &str, to: &Path) -> Result<
         return publish_file(&file, to, || move_into_place(&unpacked, to)).map_err(failed(to));
     }
     publish(&archive, || move_into_place(&unpacked, to)).map_err(failed(to))
+}
+
+/// Refuses the archive of a pipe or a device, which would become an empty file. Rewinds it.
+fn check_has_content(mut archive: &File, path: &str) -> Result<(), Failure> {
+    let first = tar::Archive::new(archive).entries().ok().and_then(|mut entries| {
+        let kind = entries.next()?.ok()?.header().entry_type();
+        Some(kind.is_fifo() || kind.is_character_special() || kind.is_block_special())
+    });
+    if first == Some(true) {
+        return Err(Failure::failed(format!("{path:?} is a pipe or a device, whose content is not copied"))
+            .with_hint("read it with `goatctl exec TASK cat FILE`"));
+    }
+    archive.rewind().map_err(failed(Path::new(path)))
 }
 
 /// Refuses to replace a link or a device, at any depth. A link is not followed, since an earlier copy from a task may have made it.

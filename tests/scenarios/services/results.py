@@ -99,6 +99,10 @@ def test_a_copy_from_or_into_a_tmpfs_is_refused(cluster: Cluster, directory: Pat
     expect(cluster.refusal("cp", "db.1:/scratch", directory / "out"), 'in the tmpfs at "/scratch"')
     for path in ("/dev/shm/dump", "/dev/dump"):
         expect(cluster.refusal("cp", directory / "dump", f"db.1:{path}"), 'in the tmpfs at "/dev"')
+    for path in ("/proc/dump", "/sys"):
+        expect(cluster.refusal("cp", directory / "dump", f"db.1:{path}"), "which Docker cannot copy from or into")
+    cluster.goatctl("exec", "db.1", "mkfifo", "/pipe")
+    expect(cluster.refusal("cp", "db.1:/pipe", directory / "out"), "is a pipe or a device")
     expect(cluster.refusal("cp", directory / "dump", "db.1:/scratch/kept/../dump"), 'in the tmpfs at "/scratch"')
     cluster.goatctl("cp", directory / "dump", "db.1:/scratch/kept/dump")
     assert cluster.goatctl("exec", "db.1", "cat", "/scratch/kept/dump") == "rows"

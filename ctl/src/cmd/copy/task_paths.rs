@@ -13,6 +13,8 @@ use crate::rows::spec_of;
 
 /// The tmpfs that each container has. /dev/shm is another one.
 const DEVICES: &str = "/dev";
+/// The kernel makes up their files while the container runs.
+const KERNEL_DIRS: [&str; 2] = ["/proc", "/sys"];
 /// The limit of Linux for the links in one path.
 const MAX_LINKS: usize = 40;
 /// More than the headers of one file in an archive.
@@ -36,7 +38,12 @@ pub(super) async fn check_is_reachable(client: &Client, task: &str, path: &str) 
         }
     }
     let around = mounts.iter().filter(|(target, _)| path.starts_with(target));
-    if let Some((target, true)) = around.max_by_key(|(target, _)| target.components().count()) {
+    let innermost = around.max_by_key(|(target, _)| target.components().count());
+    if let Some(dir) = KERNEL_DIRS.iter().find(|dir| path.starts_with(dir) && innermost.is_none()) {
+        return Err(Failure::failed(format!("{path:?} is in {dir}, which Docker cannot copy from or into"))
+            .with_hint(format!("use `goatctl exec {task} cat FILE`, or `exec -i` with `tee`")));
+    }
+    if let Some((target, true)) = innermost {
         return Err(Failure::failed(format!(
             "{path:?} is in the tmpfs at {target:?}, which Docker cannot copy from or into"
         ))
