@@ -6,7 +6,12 @@ use nix::time::{ClockId, clock_gettime};
 
 /// Wall clock time (Unix ms), for display, certificates and files.
 pub fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+    unix_ms(SystemTime::now())
+}
+
+/// 0 for a time before 1970.
+pub fn unix_ms(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// A monotonic clock that includes suspend (CLOCK_BOOTTIME, ms), for leases.

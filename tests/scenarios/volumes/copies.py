@@ -161,12 +161,16 @@ def test_a_new_cluster_does_not_start_with_the_copy_that_a_move_has_left(cluster
     db = service("data:/data")
     project.write({"db": db}, volumes={"data": {}})
     leave_unrecorded_copy(source)
-    expect(project.refusal(), f"a move has taken the volume shop_data from {source}")
+    expect(project.refusal(), f"a move has copied the volume shop_data from {source}", "lists one from after that time")
     leave_unrecorded_copy(target)
     confined = db | {"deploy": {"placement": {"constraints": [f"node.hostname == {source}"]}}}
     project.write({"db": confined}, volumes={"data": {}})
     expect(project.refusal(), "which the constraints exclude")
     project.write({"db": db}, volumes={"data": {}})
+    of_compose = cluster.files("shop_data", source) / "later"
+    of_compose.write_text("rows")
+    expect(project.refusal(), "it was written there since", "could get an older copy")
+    of_compose.unlink()
     expect(project.apply(), f"shop_data on {source} is older than that on {target}")
     assert project.inside("db", "cat /data/db") == "new"
     cluster.goatctl("volume", "move", "shop_data", "--to", source, "--force", "--monitor", "0")

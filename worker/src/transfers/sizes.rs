@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use goat_proto::v1::VolumeSizes;
+use goat_proto::v1::{VolumeSizes, VolumeUse};
+use goat_system::clock::{now_ms, unix_ms};
 
 use super::job::{Error, Job, Machine, blocking};
 
@@ -31,13 +32,13 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
             sizes.unmarked.push(name.clone());
         }
         let (dir, last_use) = blocking(move || Ok((volume.dir.clone(), volume.describe_last_use()))).await?;
-        sizes.last_uses.extend(last_use.map(|last_use| (name.clone(), last_use)));
         let Some(dir) = dir else { continue };
         let is_last = index + 1 == names.len();
         let deadline = if is_last { end } else { end - end.saturating_duration_since(Instant::now()) / 2 };
-        if let Ok(Some(bytes)) = blocking(move || Ok(size_of(dir, deadline, u64::MAX))).await {
-            sizes.bytes.insert(name.clone(), bytes);
-        }
+        let contents = blocking(move || Ok(examine(dir, deadline, u64::MAX))).await.unwrap_or_default();
+        sizes.bytes.extend(contents.bytes.map(|bytes| (name.clone(), bytes)));
+        let written_at_ms = contents.written_at_ms;
+        sizes.last_uses.extend(last_use.map(|last_use| (name.clone(), VolumeUse { written_at_ms, ..last_use })));
     }
     Ok(sizes)
 }
@@ -48,7 +49,7 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
         return;
     }
     let Ok((_, dir)) = job.machine.volume(name).await else { return };
-    let found = blocking(move || Ok(size_of(dir, Instant::now() + TIME_LIMIT, FILLED_VOLUME_BYTES))).await;
+    let found = blocking(move || Ok(examine(dir, Instant::now() + TIME_LIMIT, FILLED_VOLUME_BYTES).bytes)).await;
     if found.ok().flatten().is_some_and(|bytes| bytes >= FILLED_VOLUME_BYTES) {
         job.warn(&format!(
             "the dump has only {dump_bytes} bytes, and {name} has {} MiB or more; unless the database is almost empty, check that the dump \
@@ -58,10 +59,20 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
     }
 }
 
-/// Follows no link, and counts a file with several names once. `None` after the deadline, or if the directory cannot be read.
-/// Stops counting at `enough_bytes`.
-fn size_of(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Option<u64> {
-    root.read_dir().ok()?;
+#[derive(Default)]
+struct Contents {
+    /// `None` after the deadline, or if the directory cannot be read.
+    bytes: Option<u64>,
+    /// The latest time of modification that was seen. One in the future would hide all writes, and does not count.
+    written_at_ms: u64,
+}
+
+/// Follows no link, and counts a file with several names once. Stops counting at `enough_bytes`.
+fn examine(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Contents {
+    if root.read_dir().is_err() {
+        return Contents::default();
+    }
+    let mut written_at_ms = 0;
     let mut bytes = 0;
     let mut linked = HashSet::new();
     let mut dirs = vec![root];
@@ -69,9 +80,13 @@ fn size_of(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Option<u64> {
         // Tasks delete files meanwhile.
         for entry in dir.read_dir().into_iter().flatten().flatten() {
             if Instant::now() >= deadline {
-                return None;
+                return Contents { bytes: None, written_at_ms };
             }
             let Ok(found) = entry.metadata() else { continue };
+            let modified_at_ms = found.modified().map_or(0, unix_ms);
+            if modified_at_ms > written_at_ms && modified_at_ms <= now_ms() {
+                written_at_ms = modified_at_ms;
+            }
             if found.is_dir() {
                 dirs.push(entry.path());
             }
@@ -79,11 +94,11 @@ fn size_of(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Option<u64> {
                 bytes += found.blocks() * BLOCK_BYTES;
             }
             if bytes >= enough_bytes {
-                return Some(bytes);
+                return Contents { bytes: Some(bytes), written_at_ms };
             }
         }
     }
-    Some(bytes)
+    Contents { bytes: Some(bytes), written_at_ms }
 }
 
 #[cfg(test)]
@@ -96,7 +111,7 @@ mod tests {
         for number in 0..8 {
             std::fs::write(dir.path().join(number.to_string()), [1; 8192]).expect("written");
         }
-        let size = |enough| size_of(dir.path().into(), Instant::now() + Duration::from_secs(600), enough);
+        let size = |enough| examine(dir.path().into(), Instant::now() + Duration::from_secs(600), enough).bytes;
         assert_eq!(size(1).expect("measured") * 8, size(u64::MAX).expect("measured"));
     }
 }

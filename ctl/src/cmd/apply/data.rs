@@ -226,8 +226,8 @@ impl<'a> Places<'a> {
         let remedy = "choose one of them with `deploy: {placement: {constraints: [node.hostname == NODE]}}`";
         if self.without.iter().any(is_allowed) {
             findings.refuse(format!("{text}, and a task would start empty on another node"), remedy.into());
-        } else if self.with.iter().filter(|(node, _)| is_allowed(node)).count() > allowed.len() {
-            findings.refuse(format!("{text}, and a task could get an older copy on another node"), remedy.into());
+        } else if self.with.iter().any(|(node, last_use)| is_allowed(node) && last_use.is_some()) {
+            findings.refuse(format!("{text}, and a task could get an older copy"), remedy.into());
         } else {
             findings.warn(format!("{text}; choose one of them with a constraint"));
         }

@@ -4,6 +4,7 @@ use goat_core::model::text::list;
 use goat_proto::v1::{Node, VolumeUse};
 
 use super::findings::Findings;
+use crate::output::local_time;
 
 /// A node that has the volume, with its record.
 pub(super) type FoundCopy<'a> = (&'a Node, Option<&'a VolumeUse>);
@@ -18,28 +19,31 @@ pub(super) fn best_nodes<'a>(
     let nodes_if = |is_wanted: &dyn Fn(&FoundCopy<'a>) -> bool| -> Vec<&'a Node> {
         copies.iter().filter(|copy| is_wanted(copy)).map(|(node, _)| *node).collect()
     };
+    for (node, last_use) in copies {
+        if let Some(last_use) = last_use.filter(|it| is_written_after_move(it)) {
+            findings.warn(format!(
+                "a move has copied the volume {name} from {} at {}, and it was written there since, so two copies may have data of their own",
+                node.name,
+                local_time(last_use.sent_at_ms)
+            ));
+        }
+    }
     let all = nodes_if(&|_| true);
-    let present = nodes_if(&|copy| !is_superseded(copy, copies) && !is_sent(copy));
-    let left: Vec<&Node> = all.iter().copied().filter(|node| present.iter().all(|it| it.id != node.id)).collect();
+    let is_left = |copy: &FoundCopy<'a>| is_superseded(copy, copies) || left_at_ms(copy).is_some();
+    let (left, present) = (nodes_if(&is_left), nodes_if(&|copy| !is_left(copy)));
     if left.is_empty() {
         return all;
     }
     if present.is_empty() {
+        copies.iter().filter(|copy| !is_superseded(copy, copies)).for_each(|copy| refuse_source(name, copy, findings));
         let latest = nodes_if(&|copy| !is_superseded(copy, copies));
-        let node = latest.first().map_or("NODE", |node| &node.name);
-        findings.refuse(
-            format!("a move has taken the volume {name} from {node} to another machine, so the copy on {node} may be old"),
-            format!(
-                "add that machine, or bring a backup back with `goatctl volume restore {name} --to {node} --force --store ...`"
-            ),
-        );
         return if latest.iter().any(&is_allowed) { latest } else { all };
     }
     let text = format!("the volume {name} on {} is older than that on {}", names(&left), names(&present));
     if !present.iter().any(&is_allowed) && left.iter().any(&is_allowed) {
         findings.refuse(
             format!("{text}, which the constraints exclude"),
-            format!("apply without them first, and then run `goatctl volume move {name} --to NODE --force`"),
+            format!("apply without them first, and then run `goatctl volume move {name} --to NODE`"),
         );
         return all;
     }
@@ -47,15 +51,35 @@ pub(super) fn best_nodes<'a>(
     present
 }
 
-/// Whether the cluster that has used this copy last has used another one later.
-fn is_superseded((_, own): &FoundCopy<'_>, copies: &[FoundCopy<'_>]) -> bool {
-    let Some(own) = own else { return false };
-    let mut others = copies.iter().filter_map(|(_, other)| *other);
-    others.any(|other| other.cluster_id == own.cluster_id && other.fencing_token > own.fencing_token)
+/// The node does not know whether the move has succeeded, so its copy may also be the only one.
+fn refuse_source(name: &str, copy: &FoundCopy<'_>, findings: &mut Findings) {
+    let (node, time) = (&copy.0.name, local_time(left_at_ms(copy).unwrap_or_default()));
+    findings.refuse(
+        format!("a move has copied the volume {name} from {node} at {time}, so another machine may have newer data"),
+        format!(
+            "add that machine; if it is lost, restore a backup only if `goatctl volume backups {name} --store ...` lists one from \
+             after that time"
+        ),
+    );
 }
 
-fn is_sent((_, last_use): &FoundCopy<'_>) -> bool {
-    last_use.is_some_and(|it| it.is_sent)
+/// Whether the cluster that has used this copy last has used another one later, and nothing else has written this one since.
+fn is_superseded((_, own): &FoundCopy<'_>, copies: &[FoundCopy<'_>]) -> bool {
+    let Some(own) = own.filter(|own| !is_written_after_move(own)) else { return false };
+    let is_later = |other: &VolumeUse| {
+        let has_later_files = own.sent_at_ms > 0 || other.written_at_ms >= own.written_at_ms;
+        other.cluster_id == own.cluster_id && other.fencing_token > own.fencing_token && has_later_files
+    };
+    copies.iter().filter_map(|(_, other)| *other).any(is_later)
+}
+
+/// Compose or a person can use a copy, and leave no record.
+const fn is_written_after_move(last_use: &VolumeUse) -> bool {
+    last_use.sent_at_ms > 0 && last_use.written_at_ms > last_use.sent_at_ms
+}
+
+fn left_at_ms((_, last_use): &FoundCopy<'_>) -> Option<u64> {
+    last_use.filter(|it| it.sent_at_ms > 0 && !is_written_after_move(it)).map(|it| it.sent_at_ms)
 }
 
 fn names(nodes: &[&Node]) -> String {
@@ -69,17 +93,22 @@ mod tests {
     #[test]
     fn tasks_get_the_copy_that_was_used_last() {
         let nodes = ["w1", "w2"].map(|name| Node { id: name.into(), name: name.into(), ..Node::default() });
-        let used = |cluster: &str, fencing_token, is_sent| {
-            Some(VolumeUse { cluster_id: cluster.into(), fencing_token, is_sent })
+        let used = |cluster: &str, fencing_token, written_at_ms| {
+            Some(VolumeUse { cluster_id: cluster.into(), fencing_token, sent_at_ms: 0, written_at_ms })
+        };
+        let sent = |fencing_token, written_at_ms| {
+            used("a", fencing_token, written_at_ms).map(|it| VolumeUse { sent_at_ms: 50, ..it })
         };
         for (case, uses, excluded, expected, is_refused) in [
-            ("moved", vec![used("a", 1, true), used("a", 2, false)], "", "w2", false),
-            ("restored elsewhere", vec![used("a", 3, false), used("a", 2, false)], "", "w1", false),
-            ("two clusters", vec![used("a", 1, false), used("b", 2, false)], "", "w1 w2", false),
-            ("of Compose", vec![None, used("a", 2, false)], "", "w1 w2", false),
-            ("a constraint for the old one", vec![used("a", 1, true), used("a", 2, false)], "w2", "w1 w2", true),
-            ("the target is away", vec![used("a", 1, true)], "", "w1", true),
-            ("the last target is away", vec![used("a", 1, true), used("a", 2, true)], "", "w2", true),
+            ("moved", vec![sent(1, 40), used("a", 2, 40)], "", "w2", false),
+            ("written after the move", vec![sent(1, 60), used("a", 2, 70)], "", "w1 w2", false),
+            ("restored elsewhere", vec![used("a", 3, 70), used("a", 2, 40)], "", "w1", false),
+            ("restored from an older backup", vec![used("a", 3, 30), used("a", 2, 40)], "", "w1 w2", false),
+            ("two clusters", vec![used("a", 1, 40), used("b", 2, 70)], "", "w1 w2", false),
+            ("of Compose", vec![None, used("a", 2, 70)], "", "w1 w2", false),
+            ("a constraint for the old one", vec![sent(1, 40), used("a", 2, 70)], "w2", "w1 w2", true),
+            ("the target is away", vec![sent(1, 40)], "", "w1", true),
+            ("the last target is away", vec![sent(1, 40), sent(2, 40)], "", "w2", true),
         ] {
             let copies: Vec<_> = nodes.iter().zip(uses.iter().map(Option::as_ref)).collect();
             let mut findings = Findings::default();

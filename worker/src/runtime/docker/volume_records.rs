@@ -18,6 +18,7 @@ use bollard::models::Volume;
 use goat_core::model::{ClusterId, LifeId, NodeId, TransferId, volume};
 use goat_proto::v1::VolumeUse;
 use goat_system::atomic_file::{self, Durability};
+use goat_system::clock::unix_ms;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -103,17 +104,18 @@ impl LocalVolume {
         uses.filter(|(user, _)| user == cluster).map(|(_, token)| token).max()
     }
 
-    /// Returns the last use of whichever cluster. `None` if nothing is recorded.
+    /// Returns the last use of whichever cluster, without the time of the files. `None` if nothing is recorded.
     pub(crate) fn describe_last_use(&self) -> Option<VolumeUse> {
         let dir = self.dir.as_ref()?;
-        let is_sent = dir.with_file_name(SENT_FILE).exists();
-        // The two records can be of different clusters, whose tokens cannot be compared.
         let written_at = |file: &&str| dir.with_file_name(file).metadata().and_then(|found| found.modified()).ok();
+        let sent_at_ms = written_at(&SENT_FILE).map_or(0, unix_ms);
+        let sent = VolumeUse { sent_at_ms, ..VolumeUse::default() };
+        // The two records can be of different clusters, whose tokens cannot be compared.
         let last_file = [FIRST_USE_FILE, USE_FILE].into_iter().max_by_key(written_at)?;
         let Some((cluster_id, _)) = self.use_in(last_file) else {
-            return is_sent.then(|| VolumeUse { is_sent, ..VolumeUse::default() });
+            return (sent_at_ms > 0).then_some(sent);
         };
-        Some(VolumeUse { fencing_token: self.last_use(&cluster_id)?, cluster_id, is_sent })
+        Some(VolumeUse { fencing_token: self.last_use(&cluster_id)?, cluster_id, ..sent })
     }
 
     /// Records that the data goes on elsewhere. The file is empty, so that it needs no block of a full disk.
