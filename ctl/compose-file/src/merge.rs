@@ -26,7 +26,7 @@ enum Form {
 fn form(path: &[&str]) -> Option<Form> {
     match path {
         ["networks" | "volumes", _, "labels"] => Some(Form::Pairs),
-        ["networks", _, "ipam", "config"] => Some(Form::Whole),
+        ["networks", _, "ipam", "config"] | ["volumes", _, "x-goat", "backup", "dump" | "load"] => Some(Form::Whole),
         ["services", _, key @ ..] => match key {
             ["command" | "entrypoint"] | ["healthcheck", "test"] | ["ulimits", _] => Some(Form::Whole),
             ["environment" | "labels" | "annotations" | "sysctls"]

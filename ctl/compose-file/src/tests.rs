@@ -96,6 +96,17 @@ fn the_first_rules_read_one_file_and_no_name_from_a_variable() {
 }
 
 #[test]
+fn a_later_file_replaces_the_commands_of_a_backup() {
+    for key in ["dump", "load"] {
+        let file = |script: &str| format!("volumes: {{db: {{x-goat: {{backup: {{{key}: [sh, -c, {script}]}}}}}}}}");
+        let files = [("compose.yaml", &*file("some")), ("compose.override.yaml", &*file("all"))];
+        let root = load(&files).expect("it is valid").root;
+        let command = ["volumes", "db", "x-goat", "backup", key].into_iter().try_fold(&root, Node::get).expect(key);
+        assert_eq!(Vec::from_iter(command.items().iter().filter_map(Node::text)), ["sh", "-c", "all"]);
+    }
+}
+
+#[test]
 fn a_file_may_end_without_a_line_break() {
     for (text, expected) in [
         ("a: |\n  x\n  y", "x\ny"),
