@@ -1,8 +1,9 @@
-//! Finds the volumes without data that are mounted inside a volume of the image. The spec alone suggests that such a mount has
-//! all data, but the program may write next to it, as PostgreSQL 18 does with the mount of 17.
+//! Warns of mounts inside a volume of the image. The spec alone suggests that such a mount has all data, but the program may
+//! write next to it, as PostgreSQL 18 does with the mount of 17, and WordPress with one for its plugins.
 
 use std::path::Path;
 
+use goat_core::model::text::list;
 use goat_core::model::volume::{is_scratch_path, lasting_mounts, may_be_named};
 use goat_core::model::{Mount, ServiceSpec};
 use goat_proto::v1::Node;
@@ -23,14 +24,10 @@ pub async fn warn(client: &Client, spec: &ServiceSpec) {
     }
 }
 
-/// Returns the warnings for a service whose tasks will be replaced. A volume that cannot be measured causes none.
+/// Returns the warnings for a service whose tasks will be replaced.
 pub async fn warnings(client: &Client, nodes: &[Node], spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    for path in declared_paths(nodes, spec).filter(|path| mount_at(spec, path).is_none() && !is_scratch_path(path)) {
-        let inner = Vec::from_iter(data_mounts(spec).filter(|mount| Path::new(&mount.target).starts_with(path)));
-        if inner.is_empty() {
-            continue;
-        }
+    for (path, inner) in inner_mounts(nodes, spec) {
         let mut copies = client.list_volumes().await.unwrap_or_default();
         copies.retain(|copy| !copy.is_spare && inner.iter().any(|mount| may_be_named(mount, spec, &copy.name)));
         let sizes = volume_sizes::measure(client, &copies).await;
@@ -42,9 +39,32 @@ pub async fn warnings(client: &Client, nodes: &[Node], spec: &ServiceSpec) -> Ve
                  its image declares a volume; if the data is there, mount a named volume at exactly that path",
                 first.name, spec.name
             ));
+        } else {
+            warnings.push(describe_rest(spec, path, &inner));
         }
     }
     warnings
+}
+
+/// Returns the warnings for a service that has just started, whose volumes may still be empty.
+pub fn first_warnings(nodes: &[Node], spec: &ServiceSpec) -> Vec<String> {
+    inner_mounts(nodes, spec).map(|(path, inner)| describe_rest(spec, path, &inner)).collect()
+}
+
+fn describe_rest(spec: &ServiceSpec, path: &str, inner: &[&Mount]) -> String {
+    format!(
+        "a new task of {} keeps only {} of the files in {path:?}, where its image declares a volume; if others matter, mount a \
+         named volume at exactly that path",
+        spec.name,
+        list(inner.iter().map(|mount| format!("{:?}", mount.target)))
+    )
+}
+
+/// Returns each path at which only the image declares a volume, and that has mounts with data below it.
+fn inner_mounts<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = (&'a String, Vec<&'a Mount>)> {
+    let paths = declared_paths(nodes, spec).filter(|path| mount_at(spec, path).is_none() && !is_scratch_path(path));
+    let below = |path| Vec::from_iter(data_mounts(spec).filter(|mount| Path::new(&mount.target).starts_with(path)));
+    paths.map(move |path| (path, below(path))).filter(|(_, inner)| !inner.is_empty())
 }
 
 /// Returns the mounts in which the present tasks of a service are meant to keep data.

@@ -132,7 +132,9 @@ def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Clust
     expect(cluster.attempt(*backup(directory, "--pause")).stderr, "data is empty; check")
     assert cluster.goatctl("exec", "db.1", "ls", "/db") == "17\n18\n"
     cluster.goatctl("exec", "db.1", "touch", "/db/17/row")
-    cluster.goatctl(*backup(directory, "--stop"))
+    saved = cluster.attempt(*backup(directory, "--stop"))
+    assert saved.returncode == 0, saved.stderr
+    expect(saved.stderr, 'has written files in "/db", around data; the backup lacks them')
 
 
 def test_a_backup_has_the_first_file_that_a_task_writes_as_it_stops(cluster: Cluster, directory: Path) -> None:
@@ -162,7 +164,9 @@ def test_an_update_warns_of_an_empty_volume_inside_that_of_the_image(cluster: Cl
     update = ["service", "update", "db", "--force", "--monitor", "0"]
     wait_until("the node has reported the image", lambda: 'around it in "/db"' in cluster.attempt(*update).stderr)
     cluster.goatctl("exec", "db.1", "cp", "/bin/sh", "/db/17/row")
-    assert "has no data" not in cluster.attempt(*update).stderr
+    warnings = cluster.attempt(*update).stderr
+    assert "has no data" not in warnings
+    expect(warnings, 'keeps only "/db/17" of the files in "/db"')
 
 
 def test_an_import_waits_for_a_global_service(cluster: Cluster, directory: Path) -> None:

@@ -75,6 +75,7 @@ pub(super) async fn run(
                     host_names::warn(job, name).await;
                 }
                 warn_of_omissions(job, order, name).await;
+                image_volumes::warn_of_files_around(job, name).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
             if method == BackupMethod::Stop {

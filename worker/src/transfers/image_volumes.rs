@@ -61,9 +61,25 @@ pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str) {
     }
 }
 
-/// Returns the container of a task that leaves the volume empty, and the path of an anonymous volume around it in which it writes.
-/// The mount may then have the wrong path, as that of PostgreSQL 17 has in the image of 18.
+/// Warns of the files that a backup lacks. It goes on, since many programs unpack themselves around their data at each start.
+pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str) {
+    if let Ok(Some((container, outer))) = find_files_around(job.machine, name).await {
+        job.warn(&format!(
+            "{container} has written files in {outer:?}, around {name}; the backup lacks them, and so does the next task; if they \
+             matter, mount a named volume at exactly that path"
+        ));
+    }
+}
+
+/// Like [`find_files_around`], if the volume is empty. The mount may then have the wrong path, as that of PostgreSQL 17 has in the
+/// image of 18.
 async fn find_bypass(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
+    let Some(found) = find_files_around(machine, name).await? else { return Ok(None) };
+    Ok(is_empty(machine, name).await?.then_some(found))
+}
+
+/// Returns the container of a task, and the path of an anonymous volume around the named one in which it writes.
+async fn find_files_around(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
     let users = machine.volumes().users_of(name).await?;
     // A read-only mount is not meant for the task's data.
     for user in users.iter().filter(|user| user.task.is_some() && user.can_write) {
@@ -71,7 +87,7 @@ async fn find_bypass(machine: &Machine, name: &str) -> Result<Option<(String, St
             user.volumes.iter().filter(|(outer, volume)| is_anonymous_name(volume) && !is_scratch_path(outer))
         {
             let is_around = user.volumes.iter().any(|(inner, own)| own == name && Path::new(inner).starts_with(outer));
-            if is_around && is_empty(machine, name).await? && has_written(machine, user, volume).await? {
+            if is_around && has_written(machine, user, volume).await? {
                 return Ok(Some((user.name.clone(), outer.clone())));
             }
         }

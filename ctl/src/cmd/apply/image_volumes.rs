@@ -61,7 +61,7 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     Ok(())
 }
 
-/// Repeats the check of new images after an update. Only a node that has pulled one knows its volumes.
+/// Repeats the check of new images after a rollout. Only a node that has pulled one knows its volumes.
 pub async fn check_pulled(
     client: &Client,
     planned: &[PlannedService],
@@ -71,12 +71,17 @@ pub async fn check_pulled(
     let specs = planned.iter().filter_map(PlannedService::new_spec);
     let mut changes: Vec<_> = specs.filter_map(|spec| Some((current_spec(current, &spec.name)?, spec))).collect();
     changes.retain(|(before, after)| before.image_reference() != after.image_reference() && !before.mounts.is_empty());
-    if changes.is_empty() {
+    let created = planned.iter().filter(|it| it.effect == Effect::Created).filter_map(PlannedService::new_spec);
+    let created: Vec<_> = created.filter(|spec| !spec.mounts.is_empty() && !spec.runs_once()).collect();
+    if changes.is_empty() && created.is_empty() {
         return Ok(());
     }
     let (nodes, known) = (client.list_nodes(None).await?.nodes, KnownData::read(client).await?);
     for (before, after) in changes {
         warn_of_hidden_data(&nodes, &known, before, after, findings);
+    }
+    for warning in created.into_iter().flat_map(|spec| bypassed_volumes::first_warnings(&nodes, spec)) {
+        findings.warn(warning);
     }
     findings.report(false)
 }
