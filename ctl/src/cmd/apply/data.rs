@@ -220,6 +220,7 @@ impl<'a> Places<'a> {
         }
         let allowed: Vec<&Node> = best.iter().copied().filter(is_allowed).collect();
         if let ([node], _) | (_, [node]) = (&best[..], &allowed[..]) {
+            left_copies::name_age(name, node, &self.with, findings);
             return Ok(Some(node));
         }
         let text = format!("a volume {name} exists on {}", node_names(&best));

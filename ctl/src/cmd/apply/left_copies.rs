@@ -51,6 +51,19 @@ pub(super) fn best_nodes<'a>(
     present
 }
 
+/// Says how old the chosen copy is. It has no record of a restore that has replaced it on another machine.
+pub(super) fn name_age(name: &str, node: &Node, copies: &[FoundCopy<'_>], findings: &mut Findings) {
+    let own = copies.iter().find(|copy| copy.0.id == node.id && left_at_ms(copy).is_none());
+    if let Some(last_use) = own.and_then(|(_, last_use)| *last_use).filter(|it| it.written_at_ms > 0) {
+        findings.warn(format!(
+            "the volume {name} on {} is of another cluster, and was last written at about {}; if that cluster has gone on with the \
+             data on another machine, add that one, or restore its backup",
+            node.name,
+            local_time(last_use.written_at_ms)
+        ));
+    }
+}
+
 /// The node does not know whether the move has succeeded, so its copy may also be the only one.
 fn refuse_source(name: &str, copy: &FoundCopy<'_>, findings: &mut Findings) {
     let (node, time) = (&copy.0.name, local_time(left_at_ms(copy).unwrap_or_default()));
