@@ -24,6 +24,7 @@ use crate::exit::{Failure, print_stderr};
 
 /// The number of managers that a cluster gets by default.
 const MANAGERS: usize = 3;
+const WITHOUT_MANAGERS: &str = "if that has no manager left, see \"All managers are lost\" in docs/operations.md";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Creates the first manager, and saves and selects its context.
@@ -43,9 +44,8 @@ pub(super) async fn init(
             .with_hint(format!("choose another --name, or run `goatctl context rm {name}`"))
     };
     if !remote.has("first") && (remote.has("manager") || remote.has("worker")) {
-        return Err(
-            remote.failure("it is a member of a cluster", "run `goatctl machine rm` with that cluster's context")
-        );
+        let hint = format!("run `goatctl machine rm` with that cluster's context; {WITHOUT_MANAGERS}");
+        return Err(remote.failure("it is a member of a cluster", hint));
     }
     if contexts.contexts.contains_key(name) && !remote.has("manager") {
         return Err(is_taken());
@@ -143,7 +143,8 @@ async fn check_membership(client: &Client, machine: &NewMachine, members: &Membe
     let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != client.get_status().await?.cluster_id;
     if is_foreign_worker || (remote.has("manager") && members.manager_on(remote).is_none()) {
         let hint = format!(
-            "run `goatctl machine rm {}`, and repeat this command; if it is of another cluster, remove it with that cluster's context",
+            "run `goatctl machine rm {}`, and repeat this command; if it is of another cluster, remove it with that cluster's context; \
+             {WITHOUT_MANAGERS}",
             remote.ssh.destination
         );
         return Err(remote.failure("it belongs to another cluster, or was removed from this one", hint));
