@@ -3,6 +3,7 @@
 use crate::model::NodeState;
 use crate::model::backup::{BackupMethod, VolumeBackups, empty_start_text, shrunk_text};
 use crate::model::text::rough_duration;
+use crate::model::transfer::{Transfer, TransferKind};
 use crate::state::State;
 
 /// Volumes whose problems are shown one by one.
@@ -48,7 +49,20 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(problem) = problem {
         return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
     }
-    row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes))
+    let shrunk = row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes));
+    shrunk.or_else(|| warning_of_last(state, row))
+}
+
+/// Repeats the warning of the last backup while its transfer is known. Nobody watches one that a schedule makes.
+fn warning_of_last(state: &State, row: &VolumeBackups) -> Option<String> {
+    let last = row.last.as_ref().filter(|_| row.settings.schedule.is_some())?;
+    let has_made_it = |transfer: &&Transfer| {
+        transfer.work.kind() == TransferKind::Backup
+            && transfer.volumes.contains(&row.volume)
+            && transfer.progress.snapshot == last.snapshot
+    };
+    let warning = &state.transfers().find(has_made_it)?.progress.warning;
+    (!warning.is_empty()).then(|| format!("the last backup of {} has warned: {warning}", row.volume))
 }
 
 /// Returns the command that restores a volume that a service needs, if its node is down or gone.

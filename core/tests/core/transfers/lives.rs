@@ -114,6 +114,20 @@ fn a_confirmed_backup_lets_the_schedule_save_the_new_life() {
 }
 
 #[test]
+fn the_warning_of_a_scheduled_backup_is_reported() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    let progress = TransferProgress { snapshot: "ab".into(), warning: "data is empty".into(), ..Default::default() };
+    for phase in [TransferPhase::Copying, TransferPhase::Finishing] {
+        let progress = progress.clone();
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id: TRANSFER, phase, progress }));
+        leader.run_workers();
+    }
+    assert_eq!(warnings(&leader), "the last backup of data has warned: data is empty");
+}
+
+#[test]
 fn a_backup_that_is_far_smaller_is_reported() {
     let mut leader = with_schedule(BackupMethod::Pause);
     follow_schedule(&mut leader, 1);
