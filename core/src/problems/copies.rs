@@ -11,7 +11,9 @@ pub fn copy_warnings(state: &State) -> Vec<String> {
     let is_ready = |row: &&Volume| state.node(row.node).is_some_and(|node| node.state == NodeState::Ready);
     let is_left =
         |row: &&Volume| if row.is_spare && !row.is_made_for_reader() { !row.is_untied } else { row.is_diverged };
-    let spares = state.volumes().after(None).filter(is_left).filter(is_ready);
+    // Until a recovery ends, the copy that counts as unused may be the newest one.
+    let spares =
+        state.volumes().after(None).filter(is_left).filter(is_ready).filter(|_| state.pending_restore().is_none());
     let gone = state.volumes().after(None).filter_map(|row| former_node_warning(state, row));
     let unknown = state.volumes().after(None).filter(is_ready).filter_map(|row| unknown_user_warning(state, row));
     let mut copies = gone.chain(unknown).chain(spares.filter_map(|spare| warning(state, spare)));
