@@ -13,6 +13,7 @@ pub mod restore;
 mod set_aside;
 mod steps;
 pub mod transfer;
+pub mod unrecorded;
 
 use goat_core::model::LifeId;
 use goat_proto::v1::{ForgetVolumeRequest, RemoveVolumeRequest, Volume};

@@ -19,6 +19,7 @@ use crate::client::{Client, Control, new_request_id};
 use crate::cmd::authority::get_join_token;
 use crate::cmd::context::{check_name, save_credentials};
 use crate::cmd::manager::is_voter;
+use crate::cmd::volume::unrecorded;
 use crate::context::{Contexts, SavedContext, config_dir};
 use crate::exit::{Failure, print_stderr};
 
@@ -108,6 +109,11 @@ pub(super) async fn add_worker(
     let manager = members.manager_on(remote).filter(|_| is_manager).map(|peer| peer.name.as_str());
     members.link(client, remote, manager).await?;
     remote.say(&format!("is ready as {} at {}", machine.name, machine.address));
+    if let Some(node) = members.node_on(remote)
+        && let Err(failure) = unrecorded::warn_of_other_copies(client, node).await
+    {
+        remote.say(&format!("could not be searched for volumes of another cluster: {}", failure.message));
+    }
     Ok(())
 }
 

@@ -173,6 +173,8 @@ def test_a_new_cluster_does_not_start_with_the_copy_that_a_move_has_left(cluster
     of_compose.unlink()
     expect(project.apply(), f"shop_data on {source} is older than that on {target}")
     assert project.inside("db", "cat /data/db") == "new"
+    cluster.goatctl("volume", "export", "shop_data", directory / "left", "--node", source)
+    assert (directory / "left/db").read_text() == "old"
     cluster.goatctl("volume", "move", "shop_data", "--to", source, "--force", "--monitor", "0")
     assert project.inside("db", "cat /data/db") == "new"
     assert not cluster.files("shop_data").with_name("goat-sent").exists()

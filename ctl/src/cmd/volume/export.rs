@@ -9,7 +9,7 @@ use goat_core::model::volume::{anonymous_data, may_be_named};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
-use super::{named, nested};
+use super::{named, nested, unrecorded};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::lost_paths;
 use crate::cmd::copy::{PARTIAL, SAME_NAME, publish, publish_file};
@@ -99,7 +99,10 @@ fn check_is_elsewhere(destination: &Path) -> Result<(), Failure> {
 /// Returns the copy on a node, or else the one that tasks use.
 async fn find(client: &Client, name: &str, node: Option<String>) -> Result<Volume, Failure> {
     let has_node = node.is_some();
-    let mut copies = named(client.list_volumes().await?, name, node)?;
+    let mut copies = match (named(client.list_volumes().await?, name, node.clone()), node) {
+        (Err(unknown), Some(node)) => vec![unrecorded::find(client, name, &node).await?.ok_or(unknown)?],
+        (copies, _) => copies?,
+    };
     copies.retain(|copy| has_node || !copy.is_spare);
     match &copies[..] {
         [copy] => Ok(copy.clone()),

@@ -1,0 +1,51 @@
+//! Copies of volumes that a node has, and that the cluster has not recorded, such as those of an earlier cluster.
+
+use std::collections::BTreeSet;
+
+use goat_proto::v1::{FindVolumesRequest, Node, Volume};
+
+use crate::client::{Client, NodeOperationsClient};
+use crate::cmd::volume_sizes;
+use crate::exit::{Failure, print_stderr};
+use crate::output::local_time;
+
+/// `node` is a name or an id.
+pub(super) async fn find(client: &Client, name: &str, node: &str) -> Result<Option<Volume>, Failure> {
+    let nodes = client.list_nodes(None).await?.nodes;
+    let Some(node) = nodes.into_iter().find(|it| it.state == "ready" && (it.name == node || it.id == node)) else {
+        return Ok(None);
+    };
+    let request = FindVolumesRequest { node: node.id.clone(), volumes: vec![name.to_owned()] };
+    let mut found = client.operate(request, NodeOperationsClient::find_volumes).await?.volumes;
+    Ok(found.pop().map(|name| Volume {
+        name,
+        node_id: node.id,
+        node: node.name,
+        node_state: node.state,
+        ..Volume::default()
+    }))
+}
+
+/// Warns of the copies that another cluster has left on a new node, while tasks use a volume of that name elsewhere.
+pub async fn warn_of_other_copies(client: &Client, node: &Node) -> Result<(), Failure> {
+    let recorded = client.list_volumes().await?;
+    let is_on_node = |name: &String| recorded.iter().any(|copy| copy.name == *name && copy.node_id == node.id);
+    let names: BTreeSet<String> = recorded.iter().map(|copy| copy.name.clone()).filter(|it| !is_on_node(it)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let cluster_id = client.get_status().await?.cluster_id;
+    let sizes = volume_sizes::measure_unrecorded(client, [(&*node.id, Vec::from_iter(names.clone()))].into()).await;
+    let on = &node.name;
+    for name in &names {
+        let last_use = sizes.last_use_of(name, &node.id).filter(|it| it.cluster_id != cluster_id);
+        if let Some(last_use) = last_use.filter(|it| it.written_at_ms > it.sent_at_ms) {
+            print_stderr(&format!(
+                "warning: {on} has a copy of {name} from another cluster, last written at about {}, which tasks do not use; it may have \
+                 data that the volume lacks, so save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`",
+                local_time(last_use.written_at_ms)
+            ));
+        }
+    }
+    Ok(())
+}
