@@ -84,7 +84,8 @@ def test_recovered_managers_find_a_move_back_to_an_earlier_copy(cluster: Cluster
 def test_a_volume_that_was_used_after_the_snapshot_is_named_and_not_pruned(cluster: Cluster, directory: Path) -> None:
     earlier = ["--mount", "older:/older", "--mount", "again:/again"]
     cluster.create_container_service("trial", ":", *earlier)
-    cluster.goatctl("service", "rm", "trial")
+    cluster.goatctl("service", "update", "trial", "--mount-rm", "/again", "--replicas", "0")
+    wait_until("the task has ended", lambda: not cluster.running("trial"))
     cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
     cluster.remove_services()
     cluster.goatctl("volume", "rm", "again", "--force")
@@ -92,6 +93,7 @@ def test_a_volume_that_was_used_after_the_snapshot_is_named_and_not_pruned(clust
     (cluster.files("later") / "db").write_text("new")
     recover(cluster, directory / "snapshot")
     assert rows(cluster) == "old"
+    cluster.goatctl("service", "rm", "trial")
     wait_until("status names the volumes", lambda: cluster.goatctl("status").count("no service mounts the volume") == 3)
     cluster.create_container_service("reader", ":", "--mount", "later:/data:ro")
     cluster.remove_services()

@@ -210,13 +210,16 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
     Ok(Answer::Nothing)
 }
 
-/// Whether a volume that no service mounts was used, or created again, after the snapshot from which the managers were recovered.
+/// Whether a volume that the managers take for idle was used, or created again, after the snapshot from which the managers were recovered.
 fn shows_unknown_user(state: &State, row: &Volume, found: &FoundVolume) -> bool {
     // Global services and transfers record no use, and the node may return long after the recovery.
     let is_other_life = row.life.is_some() && !row.is_unconfirmed && life_after(state, row, found) != row.life;
+    let is_unmounted = || state.services_mounting(&row.name).next().is_none();
+    // A service without replicas does not explain a later use.
+    let has_no_task = || !state.tasks_mounting(std::slice::from_ref(&row.name)).any(|task| task.is_wanted());
+    let is_used_later = use_of(state, found) > row.last_use;
     state.format() >= LIVES_FORMAT
-        && (is_other_life || use_of(state, found) > row.last_use)
-        && state.services_mounting(&row.name).next().is_none()
+        && (is_used_later && has_no_task() || (is_used_later || is_other_life) && is_unmounted())
 }
 
 /// Returns the reported use of a volume. No manager has issued a token above the newest version.
