@@ -86,7 +86,8 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     // The managers have checked the copies that they know.
     if !may_overwrite && present.transfer != Some(job.id) {
         return Err(Error::permanent(format!(
-            "the target has a volume {name} already, of another program or cluster; --force replaces its data if --to names the node"
+            "the target has a volume {name} already, of another program or cluster; it may have other data, which `goatctl \
+             volume export {name} FILE.tar --node NODE` saves; --force replaces its data if --to names the node"
         )));
     }
     if present.has_lost_dir() {
