@@ -160,15 +160,19 @@ def test_a_new_cluster_does_not_start_with_the_copy_that_a_move_has_left(cluster
         run("cp", "-aT", cluster.files("data", worker).parent, cluster.files("shop_data", worker).parent)
 
     project = Project(cluster, directory, "shop")
-    db = service("data:/data")
-    project.write({"db": db}, volumes={"data": {}})
+    (third,) = set(WORKERS) - {source, target}
+
+    def exclude(worker: str) -> None:
+        placement = {"constraints": [f"node.hostname != {worker}"]}
+        project.write({"db": service("data:/data", deploy={"placement": placement})}, volumes={"data": {}})
+
+    exclude(third)
     leave_unrecorded_copy(source)
     expect(project.refusal(), f"a move has copied the volume shop_data from {source}", "lists one from after that time")
     leave_unrecorded_copy(target)
-    confined = db | {"deploy": {"placement": {"constraints": [f"node.hostname == {source}"]}}}
-    project.write({"db": confined}, volumes={"data": {}})
+    exclude(target)
     expect(project.refusal(), "which the constraints exclude")
-    project.write({"db": db}, volumes={"data": {}})
+    exclude(third)
     of_compose = cluster.files("shop_data", source) / "later"
     of_compose.write_text("rows")
     expect(project.refusal(), "it was written there since", "could get an older copy")
