@@ -14,7 +14,11 @@ pub fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
     // Users restore in this order, and the services of other volumes may need their database to become healthy.
     let (dumps, files): (Vec<_>, Vec<_>) =
         state.all_backups().partition(|row| matches!(row.settings.method, BackupMethod::Dump { .. }));
-    let mut problems = dumps.into_iter().chain(files).filter_map(|row| warning(state, row, now_ms));
+    let rows = || dumps.iter().chain(&files);
+    // Backups that have succeeded come last, since their warnings can last, and must not hide a failure.
+    let succeeded = rows().filter(|row| warning(state, row, now_ms).is_none());
+    let failures = rows().filter_map(|row| warning(state, row, now_ms));
+    let mut problems = failures.chain(succeeded.filter_map(|row| warning_of_last(state, row)));
     let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(problems.count()).filter(|count| *count > 0);
     warnings.extend(more.map(|count| format!("{count} more backups need attention: `goatctl volume backups`")));
@@ -49,8 +53,7 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     if let Some(problem) = problem {
         return Some(format!("{problem}; `goatctl volume backup {volume}` repeats it"));
     }
-    let shrunk = row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes));
-    shrunk.or_else(|| warning_of_last(state, row))
+    row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes))
 }
 
 /// Repeats the warning of the last backup while its transfer is known. Nobody watches one that a schedule makes.
