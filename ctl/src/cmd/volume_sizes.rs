@@ -25,6 +25,10 @@ impl Sizes {
         self.0.get(&copy.node_id)?.bytes.get(&copy.name).copied()
     }
 
+    pub fn is_empty(&self, name: &str, node_id: &str) -> bool {
+        self.0.get(node_id).and_then(|node| node.bytes.get(name)) == Some(&0)
+    }
+
     pub fn last_use_of(&self, name: &str, node_id: &str) -> Option<&VolumeUse> {
         self.0.get(node_id)?.last_uses.get(name)
     }

@@ -168,6 +168,7 @@ async fn search(
                 Some(_) => places.without.push(node),
                 None => places.silent.push(node),
             }
+            places.empty.extend(sizes.is_empty(name, &node.id).then_some(&*node.id));
         }
         found.extend(
             places.choose(stack, name, findings)?.map(|node| Found { name: (*name).clone(), node: node.clone() }),
@@ -182,6 +183,8 @@ struct Places<'a> {
     with: Vec<FoundCopy<'a>>,
     without: Vec<&'a Node>,
     silent: Vec<&'a Node>,
+    /// The ids of those whose copy has no data, as that of a global reader.
+    empty: Vec<&'a str>,
 }
 
 impl<'a> Places<'a> {
@@ -218,9 +221,16 @@ impl<'a> Places<'a> {
                 node_names(&silent)
             ));
         }
-        let allowed: Vec<&Node> = best.iter().copied().filter(is_allowed).collect();
+        let mut allowed: Vec<&Node> = best.iter().copied().filter(is_allowed).collect();
+        let has_data = |node: &&Node| !self.empty.contains(&&*node.id);
+        if allowed.iter().any(has_data) {
+            allowed.retain(has_data);
+        }
         if let ([node], _) | (_, [node]) = (&best[..], &allowed[..]) {
             left_copies::name_age(name, node, &self.with, findings);
+            if !has_data(node) {
+                findings.warn(format!("the volume {name} on {} has no data", node.name));
+            }
             return Ok(Some(node));
         }
         let text = format!("a volume {name} exists on {}", node_names(&best));
@@ -325,14 +335,25 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_silent_node_is_named_although_another_one_has_the_volume() {
+    fn stack_with_volume() -> Stack {
         let mount = Mount { source: "data".into(), target: "/db".into(), ..Mount::default() };
         let spec = ServiceSpec { mounts: vec![mount], ..ServiceSpec::default() };
         let service = StackService { spec, has_replicas: false, dependencies: BTreeMap::new(), build: None };
-        let stack = Stack { services: vec![service], ..Stack::default() };
+        Stack { services: vec![service], ..Stack::default() }
+    }
+
+    #[test]
+    fn the_only_copy_with_data_is_chosen() {
+        let [w1, w2] = ["w1", "w2"].map(|name| Node { id: name.into(), name: name.into(), ..Node::default() });
+        let places = Places { with: vec![(&w1, None), (&w2, None)], empty: vec!["w1"], ..Places::default() };
+        assert_eq!(places.choose(&stack_with_volume(), "data", &mut Findings::default()), Ok(Some(&w2)));
+    }
+
+    #[test]
+    fn a_silent_node_is_named_although_another_one_has_the_volume() {
+        let stack = stack_with_volume();
         let [w1, w2] = ["w1", "w2"].map(|name| Node { name: name.into(), ..Node::default() });
-        let places = Places { with: vec![(&w1, None)], without: Vec::new(), silent: vec![&w2] };
+        let places = Places { with: vec![(&w1, None)], silent: vec![&w2], ..Places::default() };
         let mut findings = Findings::default();
         assert_eq!(places.choose(&stack, "data", &mut findings), Ok(Some(&w1)));
         assert!(format!("{findings:?}").contains("was found on w1; w2 did not answer"));

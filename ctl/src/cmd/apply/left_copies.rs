@@ -28,27 +28,26 @@ pub(super) fn best_nodes<'a>(
             ));
         }
     }
-    let all = nodes_if(&|_| true);
-    let is_left = |copy: &FoundCopy<'a>| is_superseded(copy, copies) || left_at_ms(copy).is_some();
-    let (left, present) = (nodes_if(&is_left), nodes_if(&|copy| !is_left(copy)));
-    if left.is_empty() {
-        return all;
+    let is_superseded = |copy: &FoundCopy<'a>| copies.iter().any(|other| supersedes(other, copy));
+    // Another copy of that name need not be the target of the move.
+    for copy in copies.iter().filter(|copy| left_at_ms(copy).is_some() && !is_superseded(copy)) {
+        refuse_source(name, copy, findings);
     }
-    if present.is_empty() {
-        copies.iter().filter(|copy| !is_superseded(copy, copies)).for_each(|copy| refuse_source(name, copy, findings));
-        let latest = nodes_if(&|copy| !is_superseded(copy, copies));
-        return if latest.iter().any(&is_allowed) { latest } else { all };
+    let (older, latest) = (nodes_if(&is_superseded), nodes_if(&|copy| !is_superseded(copy)));
+    if older.is_empty() {
+        return latest;
     }
-    let text = format!("the volume {name} on {} is older than that on {}", names(&left), names(&present));
-    if !present.iter().any(&is_allowed) && left.iter().any(&is_allowed) {
+    let newer = nodes_if(&|copy| !is_superseded(copy) && copies.iter().any(|other| supersedes(copy, other)));
+    let text = format!("the volume {name} on {} is older than that on {}", names(&older), names(&newer));
+    if !newer.iter().any(&is_allowed) && copies.iter().any(|(node, _)| is_allowed(node)) {
         findings.refuse(
             format!("{text}, which the constraints exclude"),
-            format!("apply without them first, and then run `goatctl volume move {name} --to NODE`"),
+            format!("apply with one for {} first, and then run `goatctl volume move {name} --to NODE`", names(&newer)),
         );
-        return all;
+        return nodes_if(&|_| true);
     }
     findings.warn(format!("{text}, and is not used"));
-    present
+    latest
 }
 
 /// Says how old the chosen copy is. It has no record of a restore that has replaced it on another machine.
@@ -56,7 +55,7 @@ pub(super) fn name_age(name: &str, node: &Node, copies: &[FoundCopy<'_>], findin
     let own = copies.iter().find(|copy| copy.0.id == node.id && left_at_ms(copy).is_none());
     if let Some(last_use) = own.and_then(|(_, last_use)| *last_use).filter(|it| it.written_at_ms > 0) {
         findings.warn(format!(
-            "the volume {name} on {} is of another cluster, and was last written at about {}; if that cluster has gone on with the \
+            "the volume {name} on {} was last written at about {}; if its earlier cluster has gone on with the \
              data on another machine, add that one, or restore its backup",
             node.name,
             local_time(last_use.written_at_ms)
@@ -76,14 +75,13 @@ fn refuse_source(name: &str, copy: &FoundCopy<'_>, findings: &mut Findings) {
     );
 }
 
-/// Whether the cluster that has used this copy last has used another one later, and nothing else has written this one since.
-fn is_superseded((_, own): &FoundCopy<'_>, copies: &[FoundCopy<'_>]) -> bool {
-    let Some(own) = own.filter(|own| !is_written_after_move(own)) else { return false };
-    let is_later = |other: &VolumeUse| {
-        let has_later_files = own.sent_at_ms > 0 || other.written_at_ms >= own.written_at_ms;
-        other.cluster_id == own.cluster_id && other.fencing_token > own.fencing_token && has_later_files
-    };
-    copies.iter().filter_map(|(_, other)| *other).any(is_later)
+/// Whether the cluster that has used the second copy last has used the first one later, and nothing else has written the second since.
+fn supersedes((_, later): &FoundCopy<'_>, (_, own): &FoundCopy<'_>) -> bool {
+    let Some((later, own)) = later.zip(*own).filter(|(_, own)| !is_written_after_move(own)) else { return false };
+    // The source of a move has no record if its last task began with an earlier release.
+    let is_same_cluster = own.cluster_id.is_empty() || later.cluster_id == own.cluster_id;
+    let has_later_files = own.sent_at_ms > 0 || later.written_at_ms >= own.written_at_ms;
+    is_same_cluster && later.fencing_token > own.fencing_token && has_later_files
 }
 
 /// Compose or a person can use a copy, and leave no record.
@@ -120,6 +118,7 @@ mod tests {
             ("two clusters", vec![used("a", 1, 40), used("b", 2, 70)], "", "w1 w2", false),
             ("of Compose", vec![None, used("a", 2, 70)], "", "w1 w2", false),
             ("a constraint for the old one", vec![sent(1, 40), used("a", 2, 70)], "w2", "w1 w2", true),
+            ("the target is away, and a reader has a copy", vec![sent(1, 40), None], "", "w1 w2", true),
             ("the target is away", vec![sent(1, 40)], "", "w1", true),
             ("the last target is away", vec![sent(1, 40), sent(2, 40)], "", "w2", true),
         ] {
