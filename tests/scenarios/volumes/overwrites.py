@@ -111,8 +111,11 @@ def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluste
     cluster.goatctl("volume", "backup", "data", "--monitor", "0")
 
 
-def test_a_load_names_the_file_that_it_has_replaced_under_its_program(cluster: Cluster, directory: Path) -> None:
-    cluster.create_container_service("db", "exec 3>/data/db; echo rows >&3", "--mount", "data:/data")
+@pytest.mark.parametrize("is_bound", [False, True], ids=["plain", "bound"])
+def test_a_load_names_the_file_that_it_has_replaced_under_its_program(cluster: Cluster, directory: Path, is_bound: bool) -> None:
+    (directory / "files").mkdir()
+    options = f",volume-opt=type=none,volume-opt=o=bind,volume-opt=device={directory}/files" if is_bound else ""
+    cluster.create_container_service("db", "exec 3>/data/db; echo rows >&3", "--mount", f"type=volume,source=data,target=/data{options}")
     wait_until("the program has its file", lambda: rows_of(cluster))
     cluster.goatctl(*backup(directory, *DUMP))
     for script, is_named in [("cat >/data/db", False), ("rm /data/db; cat >/data/db", True)]:

@@ -13,6 +13,8 @@ use super::Error;
 pub struct LocalVolume {
     /// The directory with its files. `None` if a driver mounts it from elsewhere.
     pub dir: Option<PathBuf>,
+    /// The directory of the node to which its options bind it.
+    pub bound_dir: Option<PathBuf>,
     /// The directory next to which its records are. `None` with another driver than `local`.
     pub mount_point: Option<PathBuf>,
     /// Without GOAT's own.

@@ -85,6 +85,11 @@ impl Machine {
         Ok((found.clone(), dir_of(name, found)?))
     }
 
+    /// Returns the directory in which the checks of a dump or a load see the files of a volume, also of one that GOAT does not copy.
+    pub async fn files_of(&self, name: &str) -> Result<Option<PathBuf>, Error> {
+        Ok(self.volumes().find_volume(name).await?.and_then(|volume| volume.dir.or(volume.bound_dir)))
+    }
+
     /// Keeps `docker system prune` from deleting a volume while a transfer has stopped its tasks. The transfer goes on without that.
     pub async fn pin(&self, name: &str, transfer: TransferId) {
         if let Err(error) = self.volumes().pin(name, transfer).await {

@@ -92,7 +92,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
 
 /// A command such as tar does not sync its files. A load also works if the agent cannot reach them.
 async fn sync(job: &Job<'_>, name: &str) -> Result<(), Error> {
-    let Ok((_, dir)) = job.machine.volume(name).await else { return Ok(()) };
+    let Ok(Some(dir)) = job.machine.files_of(name).await else { return Ok(()) };
     blocking(move || Ok(Tree::open(&dir).map_or(Ok(()), |tree| tree.sync())?)).await
 }
 

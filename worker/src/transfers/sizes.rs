@@ -48,7 +48,7 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
     if dump_bytes > TINY_DUMP_BYTES {
         return;
     }
-    let Ok((_, dir)) = job.machine.volume(name).await else { return };
+    let Ok(Some(dir)) = job.machine.files_of(name).await else { return };
     let found = blocking(move || Ok(examine(dir, Instant::now() + TIME_LIMIT, FILLED_VOLUME_BYTES).bytes)).await;
     if found.ok().flatten().is_some_and(|bytes| bytes >= FILLED_VOLUME_BYTES) {
         job.warn(&format!(

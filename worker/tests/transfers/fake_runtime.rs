@@ -41,6 +41,7 @@ impl FakeRuntime {
             LocalVolume {
                 mount_point: Some(dir.clone()),
                 dir: Some(dir),
+                bound_dir: None,
                 labels,
                 transfer,
                 is_unmarked: false,

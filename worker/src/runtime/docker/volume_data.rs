@@ -31,6 +31,7 @@ fn local(mut volume: Volume) -> LocalVolume {
     volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
     LocalVolume {
         dir: volume_records::plain_dir(&volume).map(Into::into),
+        bound_dir: volume_records::bound_directory(|key| volume.options.get(key)).map(Into::into),
         mount_point: volume_records::mount_point(&volume).map(Into::into),
         labels: volume.labels,
         transfer,

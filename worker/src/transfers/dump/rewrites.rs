@@ -37,9 +37,9 @@ impl TableWatch {
             return Self::default();
         }
         let container = task_processes::container_of(job, task).await.ok().flatten();
-        let paths = match job.machine.volume(name).await {
-            Ok((_, dir)) => blocking(move || Ok(filled_files(&dir)?)).await.unwrap_or_default(),
-            Err(_) => Vec::new(),
+        let paths = match job.machine.files_of(name).await {
+            Ok(Some(dir)) => blocking(move || Ok(filled_files(&dir)?)).await.unwrap_or_default(),
+            Ok(None) | Err(_) => Vec::new(),
         };
         Self { container: container.map(|id| (id, Instant::now() + LOCK_TIME)), paths }
     }

@@ -21,7 +21,7 @@ pub(super) async fn find_replaced(machine: &Machine, name: &str, since_unix_s: i
 
 async fn find_now(machine: &Machine, name: &str, since_unix_s: i64) -> Result<Option<PathBuf>, Error> {
     let users = machine.volumes().users_of(name).await?;
-    let Some(dir) = machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(None) };
+    let Some(dir) = machine.files_of(name).await? else { return Ok(None) };
     let name = name.to_owned();
     blocking(move || {
         let mut replaced = None;
