@@ -69,7 +69,7 @@ fn refuse_source(name: &str, copy: &FoundCopy<'_>, findings: &mut Findings) {
     findings.refuse(
         format!("a move has copied the volume {name} from {node} at {time}, so another machine may have newer data"),
         format!(
-            "add that machine; if it is lost, restore a backup only if `goatctl volume backups {name} --store ...` lists one from \
+            "add that machine; if it is lost, restore a backup only if `goatctl volume backups {name} --store STORE --password-secret SECRET` lists one from \
              after that time"
         ),
     );
