@@ -216,8 +216,8 @@ mod tests {
         assert_eq!(fill.expect("Docker may fill it").unused_dirs, [] as [PathBuf; 0]);
     }
 
-    #[test]
-    fn the_files_behind_a_link_are_not_removed() {
+    #[tokio::test]
+    async fn the_files_behind_a_link_are_not_removed() {
         let machine = Machine::new();
         machine.write("photos", "first");
         let link = machine.dir.path().join("link");
