@@ -7,6 +7,7 @@
 //! | `place.json` | where the directory was when managers accepted this worker | when that changes |
 //! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers | on each change, synced |
 //! | `lease.json` | the lease's deadline and the machine's boot | with each grant, unsynced |
+//! | `relayed-to` | the leader that only a relay has reached | with each session, unsynced |
 //! | `fence/ID.json` | running leased tasks, for the watchdog (`fence`) | before each start, unsynced |
 //! | `watchdog.lock` | locked by the watchdog; its process and Docker's socket | by each watchdog |
 //! | `tasks/ID.json` | the journal (`journal`) | when a task runs, and when it ends |
