@@ -76,9 +76,12 @@ pub async fn check_pulled(
     if changes.is_empty() && created.is_empty() {
         return Ok(());
     }
-    let (nodes, known) = (client.list_nodes(None).await?.nodes, KnownData::read(client).await?);
-    for (before, after) in changes {
-        warn_of_hidden_data(&nodes, &known, before, after, findings);
+    let nodes = client.list_nodes(None).await?.nodes;
+    if !changes.is_empty() {
+        let known = KnownData::read(client).await?;
+        for (before, after) in changes {
+            warn_of_hidden_data(&nodes, &known, before, after, findings);
+        }
     }
     for warning in created.into_iter().flat_map(|spec| bypassed_volumes::first_warnings(&nodes, spec)) {
         findings.warn(warning);
