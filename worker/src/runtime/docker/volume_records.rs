@@ -340,8 +340,7 @@ pub(super) async fn begin_lives(runtime: &DockerRuntime, request: &StartRequest,
 }
 
 async fn write_use(runtime: &DockerRuntime, dir: &Path, record: UseRecord) -> Result<(), Error> {
-    let sent = dir.with_file_name(SENT_FILE);
-    let unmarked = if sent.exists() { durable::remove(&sent) } else { Ok(()) };
+    let unmarked = durable::remove(&dir.with_file_name(SENT_FILE));
     write(runtime, dir.with_file_name(USE_FILE), record).await?;
     unmarked.map_err(|error| Error::agent(error.to_string()))?;
     // An image of the disk from before the first backup needs the id of the copy, too.
