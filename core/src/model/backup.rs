@@ -132,6 +132,9 @@ pub struct CompletedBackup {
     /// Whether it is a dump by hand, with another command than the stored one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_other_command: bool,
+    /// What its transfer has warned of.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub warning: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +219,11 @@ impl VolumeBackups {
         small.map(|last| (last.size_bytes, last.earlier_bytes))
     }
 
+    /// Whether the last backup may lack data although it has succeeded.
+    pub fn is_last_doubtful(&self) -> bool {
+        self.shrinkage().is_some() || self.last.as_ref().is_some_and(|last| !last.warning.is_empty())
+    }
+
     fn timetable(&self) -> Option<Timetable> {
         Timetable::new(self.settings.schedule.as_ref()?).ok()
     }
@@ -252,6 +260,10 @@ pub fn empty_start_text(volume: &str) -> String {
          stopped, and confirm; otherwise look at the present data, and then discard it with `goatctl volume restore {volume} --force`, or keep it with \
          `goatctl volume backup {volume} --confirm`"
     )
+}
+
+pub fn warned_text(volume: &str, warning: &str) -> String {
+    format!("the last backup of {volume} has warned: {warning}")
 }
 
 /// Whether a backup is small next to the last good one.

@@ -27,6 +27,8 @@ pub enum NoticeKind {
     Test,
     /// A backup is far smaller than the last good one.
     BackupShrunk,
+    /// A scheduled backup has succeeded with a new warning.
+    BackupWarned,
 }
 
 /// The content of a notice.

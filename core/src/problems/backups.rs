@@ -1,9 +1,8 @@
 //! Warnings about the backups of volumes for `goatctl status`.
 
 use crate::model::NodeState;
-use crate::model::backup::{BackupMethod, VolumeBackups, empty_start_text, shrunk_text};
+use crate::model::backup::{BackupMethod, VolumeBackups, empty_start_text, shrunk_text, warned_text};
 use crate::model::text::rough_duration;
-use crate::model::transfer::{Transfer, TransferKind};
 use crate::state::State;
 
 /// Volumes whose problems are shown one by one.
@@ -14,11 +13,15 @@ pub fn backup_warnings(state: &State, now_ms: u64) -> Vec<String> {
     // Users restore in this order, and the services of other volumes may need their database to become healthy.
     let (dumps, files): (Vec<_>, Vec<_>) =
         state.all_backups().partition(|row| matches!(row.settings.method, BackupMethod::Dump { .. }));
-    let rows = || dumps.iter().chain(&files);
+    let (mut failures, mut lasting) = (Vec::new(), Vec::new());
+    for row in dumps.into_iter().chain(files) {
+        match warning(state, row, now_ms) {
+            Some(failure) => failures.push(failure),
+            None => lasting.extend(warning_of_last(row)),
+        }
+    }
     // Backups that have succeeded come last, since their warnings can last, and must not hide a failure.
-    let succeeded = rows().filter(|row| warning(state, row, now_ms).is_none());
-    let failures = rows().filter_map(|row| warning(state, row, now_ms));
-    let mut problems = failures.chain(succeeded.filter_map(|row| warning_of_last(state, row)));
+    let mut problems = failures.into_iter().chain(lasting);
     let mut warnings: Vec<String> = problems.by_ref().take(MAX_WARNINGS).collect();
     let more = Some(problems.count()).filter(|count| *count > 0);
     warnings.extend(more.map(|count| format!("{count} more backups need attention: `goatctl volume backups`")));
@@ -56,16 +59,10 @@ fn warning(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     row.shrinkage().map(|(size_bytes, earlier_bytes)| shrunk_text(volume, size_bytes, earlier_bytes))
 }
 
-/// Repeats the warning of the last backup while its transfer is known. Nobody watches one that a schedule makes.
-fn warning_of_last(state: &State, row: &VolumeBackups) -> Option<String> {
-    let last = row.last.as_ref().filter(|_| row.settings.schedule.is_some())?;
-    let has_made_it = |transfer: &&Transfer| {
-        transfer.work.kind() == TransferKind::Backup
-            && transfer.volumes.contains(&row.volume)
-            && transfer.progress.snapshot == last.snapshot
-    };
-    let warning = &state.transfers().find(has_made_it)?.progress.warning;
-    (!warning.is_empty()).then(|| format!("the last backup of {} has warned: {warning}", row.volume))
+/// Repeats the warning of the last backup. Nobody watches one that a schedule makes.
+fn warning_of_last(row: &VolumeBackups) -> Option<String> {
+    let last = row.last.as_ref().filter(|last| row.settings.schedule.is_some() && !last.warning.is_empty())?;
+    Some(warned_text(&row.volume, &last.warning))
 }
 
 /// Returns the command that restores a volume that a service needs, if its node is down or gone.

@@ -58,7 +58,7 @@ format_by_variant! {
     NoticeKind {
         NodeLost | LeaderLost | NoLeader | UpdateFailed | RunFailed => SAFETY_FORMAT,
         BackupFailed | BackupLate | CertificateExpiring | Test => SAFETY_FORMAT,
-        BackupShrunk => LIVES_FORMAT,
+        BackupShrunk | BackupWarned => LIVES_FORMAT,
     }
     WebhookChange { Set | Remove | Test | SetLeader | Announce | Withdraw | Delivered | Failed => SAFETY_FORMAT, }
 }
@@ -77,8 +77,9 @@ impl Versioned for BackupSettings {
 
 impl Versioned for VolumeBackups {
     fn format(&self) -> u8 {
-        let has_results =
-            |last: &CompletedBackup| last.earlier_bytes > 0 || !last.output.is_empty() || last.has_other_command;
+        let has_results = |last: &CompletedBackup| {
+            last.earlier_bytes > 0 || !last.output.is_empty() || last.has_other_command || !last.warning.is_empty()
+        };
         if self.life.is_some()
             || !self.dump_mounts.is_empty()
             || self.given_up_at_ms > 0

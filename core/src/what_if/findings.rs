@@ -178,8 +178,11 @@ impl Search<'_> {
             backups.map(|row| &row.settings.store).filter(|store| store.is_directory() && backup_at_ms.is_some());
         let place =
             directory.map(|store| format!(", and in {:?}, which is lost too unless a server has it", store.repository));
-        let doubt =
-            if backups.is_some_and(|row| row.failure.is_some()) { "; the newest attempt has failed" } else { "" };
+        let doubt = match backups {
+            Some(row) if row.failure.is_some() => "; the newest attempt has failed",
+            Some(row) if row.is_last_doubtful() => "; that backup may lack data: see `goatctl volume backups`",
+            _ => "",
+        };
         let text = format!("the volume {name} is only on {on}; {backup}{}{doubt}", place.unwrap_or_default());
         let is_unsaved = backup_at_ms.is_none() && self.state.services_mounting(name).any(|service| !service.removed);
         let finding = Finding::new(FindingKind::Volume, name, text, remedies::back_up(self.state, name));

@@ -100,6 +100,7 @@ wire_enum!(NoticeKind {
     BackupFailed = "backup-failed",
     BackupLate = "backup-late",
     BackupShrunk = "backup-shrunk",
+    BackupWarned = "backup-warned",
     CertificateExpiring = "certificate-expiring",
     Test = "test",
 });

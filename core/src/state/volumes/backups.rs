@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{
     BackupFailure, BackupMethod, BackupSettings, BackupStore, CompletedBackup, FormerStore, KEPT_INCOMPLETE_BACKUPS,
-    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, is_still_smaller, shrunk_text,
+    MAX_BACKUP_SETTINGS, SavedCopy, VolumeBackups, empty_start_text, is_still_smaller, shrunk_text, warned_text,
 };
 use crate::model::notice::NoticeKind;
 use crate::model::transfer::{Transfer, TransferPhase, TransferProgress, TransferWork};
@@ -212,7 +212,7 @@ pub(super) fn record_success(
         // It may have only a part of the data, so it stands for no earlier backup or copy.
         row.saved_copy = before.saved_copy.map(|saved| SavedCopy { at_ms: apply.now_ms, ..saved });
     } else {
-        let TransferProgress { snapshot, total_bytes: size_bytes, output, .. } = transfer.progress.clone();
+        let TransferProgress { snapshot, total_bytes: size_bytes, output, warning, .. } = transfer.progress.clone();
         // The warning about a small backup stays until the worker has compared this one.
         let good_bytes = before.last.as_ref().map_or(0, |last| last.earlier_bytes);
         let is_small = !transfer.is_confirmed && is_still_smaller(size_bytes, good_bytes);
@@ -224,6 +224,7 @@ pub(super) fn record_success(
             earlier_bytes,
             output,
             has_other_command: is_other,
+            warning,
         });
     }
     put(apply, row);
@@ -257,7 +258,7 @@ fn mounts_of(state: &State, name: &str, service: &str) -> Vec<(String, String)> 
 pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
     let TransferWork::Backup(settings) = &transfer.work else { return };
     let volume = transfer.volumes[0].as_str();
-    let TransferProgress { snapshot, total_bytes, earlier_bytes, is_lost, .. } = transfer.progress.clone();
+    let TransferProgress { snapshot, total_bytes, earlier_bytes, is_lost, warning, .. } = transfer.progress.clone();
     if is_lost {
         if let Some(row) = row_of_store(apply, volume, settings)
             && let Some(earlier) = transfer.earlier_backups.as_deref()
@@ -278,7 +279,13 @@ pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
     {
         last.snapshot = snapshot;
         last.earlier_bytes = earlier_bytes;
+        last.warning.clone_from(&warning);
         put(apply, row);
+    }
+    // Nobody watches a scheduled backup. A warning that lasts is posted once.
+    let earlier = transfer.earlier_backups.as_deref().and_then(|row| row.last.as_ref());
+    if !transfer.is_extra && !warning.is_empty() && earlier.is_none_or(|last| last.warning != warning) {
+        notices::notify(apply, NoticeKind::BackupWarned, volume, warned_text(volume, &warning));
     }
     if earlier_bytes > 0 {
         let recorded = row_of_store(apply, volume, settings).and_then(|row| row.shrinkage());

@@ -125,6 +125,32 @@ fn the_warning_of_a_scheduled_backup_is_reported() {
         leader.run_workers();
     }
     assert_eq!(warnings(&leader), "the last backup of data has warned: data is empty");
+    assert_eq!(waiting(&leader), [NoticeKind::BackupWarned]);
+    assert!(is_doubtful(&leader));
+}
+
+fn is_doubtful(leader: &Leader) -> bool {
+    leader.state.backups_of("data").expect("it has a schedule").is_last_doubtful()
+}
+
+#[test]
+fn a_warning_that_lasts_is_posted_once_and_ends_with_a_sound_backup() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    for (id, warning, notices) in
+        [(1, "data is empty", 1), (2, "data is empty", 1), (3, "", 1), (4, "data is empty", 2)]
+    {
+        let id = TransferId::from_bits(id);
+        leader.advance_clock(HOUR_MS);
+        leader.done(Action::ChangeTransfers(plan_timed(&leader.state, leader.now_ms, id).expect("one is due")));
+        let progress = TransferProgress { snapshot: format!("a{id}"), warning: warning.into(), ..Default::default() };
+        for phase in [TransferPhase::Preparing, TransferPhase::Copying, TransferPhase::Finishing] {
+            let progress = progress.clone();
+            leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress }));
+            leader.run_workers();
+        }
+        assert_eq!(waiting(&leader), vec![NoticeKind::BackupWarned; notices], "backup {id}");
+        assert_eq!(is_doubtful(&leader), !warning.is_empty(), "backup {id}");
+    }
 }
 
 #[test]
