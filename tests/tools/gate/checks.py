@@ -96,6 +96,14 @@ def test_the_reason_of_a_failure_is_found_among_the_logs_of_its_cluster() -> Non
     assert runner.reasons(f"{logs}timeout: sending signal TERM")[-1] == "timeout: sending signal TERM"
 
 
+def test_the_reason_of_a_failed_command_has_the_end_of_its_output() -> None:
+    logs = "INFO a line\n" * 100
+    panic = f"thread 'a' panicked at a.rs:1:\nassertion `left == right` failed: drill: \n{logs}\nFAIL an election\n  left: 1\n right: 0\n"
+    found = runner.reasons(f"{logs}{panic}{logs}")
+    assert found[0] == "thread 'a' panicked at a.rs:1:"
+    assert found[-3:] == ["FAIL an election", "  left: 1", " right: 0"]
+
+
 def test_full_resumes_only_on_the_same_files_and_repeats_what_did_not_pass(tmp_path: Path) -> None:
     records = Records()
     records.begin_full("one")

@@ -23,7 +23,7 @@ LOGS = TARGET / "test-runs/logs"
 # Root has no CAP_SYS_RESOURCE on the machines of CI.
 MAY_NOT_RUN = {"not run: this user may not lower an OOM score"}
 HEADER = f"{'':6} {'wall':>7} {'processor':>9}  job"
-MAX_REASON_LINES = 12
+MAX_REASON_LINES = 20
 MAX_REASON_WIDTH = 400
 
 
@@ -80,9 +80,18 @@ def totals(output: str) -> str:
 
 def reasons(output: str) -> list[str]:
     """Returns the lines that say why a job has failed: panics and failed assertions, or else the end of its output."""
-    found = re.findall(r"^(?:thread .* panicked at .*(?:\n.+){0,3}|E   .*|FAILED .*)", output, re.MULTILINE)
-    lines = "\n".join(found).splitlines()[:MAX_REASON_LINES] or output.splitlines()[-MAX_REASON_LINES:]
+    # The message of `assert_eq!` can be a program's whole output, which has its verdict at the end.
+    comparison = r"assertion `left .= right` failed(?:.*\n){1,200}?  left: .*\n right: .*"
+    pattern = rf"^(?:thread .* panicked at .*(?:\n{comparison}|(?:\n.+){{0,3}})|E   .*|FAILED .*)"
+    messages = [shortened(found.splitlines()) for found in re.findall(pattern, output, re.MULTILINE)]
+    lines = [line for message in messages for line in message][:MAX_REASON_LINES] or output.splitlines()[-MAX_REASON_LINES:]
     return [line[:MAX_REASON_WIDTH] for line in lines]
+
+
+def shortened(message: list[str]) -> list[str]:
+    """Returns the first two lines of a message, and as many of its last ones as fit."""
+    lines = [line for line in message if line.strip()]
+    return lines[:2] + lines[2:][2 - MAX_REASON_LINES :]
 
 
 def run_job(job: Job) -> Result:
