@@ -205,8 +205,12 @@ impl<'a> Field<'a> {
     pub fn options(&self) -> Vec<(&'a str, Self)> {
         let mut entries = self.entries();
         for (key, value) in &entries {
-            if let Some(inner) = key.strip_prefix("x-goat.") {
+            // At the top level, a key such as `x-goat-backup` can hold an anchor.
+            let separators: &[char] = if self.path.is_empty() { &['.'] } else { &['.', '-', '_'] };
+            if let Some(inner) = key.strip_prefix("x-goat").and_then(|rest| rest.strip_prefix(separators)) {
                 value.warn(format!("has no effect; write `x-goat: {{{inner}: ...}}`"));
+            } else if *key != "x-goat" && key.eq_ignore_ascii_case("x-goat") {
+                value.warn("has no effect; write `x-goat`");
             }
         }
         entries.retain(|(key, value)| !value.is_null() && (!key.starts_with("x-") || OWN_EXTENSIONS.contains(key)));

@@ -154,6 +154,8 @@ fn misplaced_settings_for_backups_get_a_warning() {
     for (volumes, expected) in [
         ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),
         ("{data: {x-goat.backup: false}}", "volumes.data.x-goat.backup: has no effect; write `x-goat: {backup: ...}`"),
+        ("{data: {x-goat-backup: false}}", "volumes.data.x-goat-backup: has no effect; write `x-goat: {backup: ...}`"),
+        ("{data: {x-GOAT: {backup: false}}}", "volumes.data.x-GOAT: has no effect; write `x-goat`"),
     ] {
         let (_, warnings) =
             loaded(&format!("services: {{db: {{image: 'a:1', volumes: ['data:/d']}}}}\nvolumes: {volumes}\n"));
