@@ -52,7 +52,12 @@ fn missed_database<'a>(dump: &'a [String], load: &[String]) -> Option<&'a str> {
         |word: &str| word == "--create" || (!word.starts_with("--") && word.starts_with('-') && word.contains('C'));
     let is_chosen_elsewhere =
         line.contains('$') || words.iter().copied().chain(dump.iter().map(String::as_str)).any(creates);
-    let is_named = words.iter().any(|word| *word == database || word.strip_prefix("-d") == Some(database));
+    // Without a database, the clients take that of the user's name.
+    let has_database = words.iter().any(|word| word.starts_with("-d") || *word == "--dbname");
+    let is_user = |before: &str| has_database && matches!(before, "-U" | "--username");
+    let is_named = words
+        .windows(2)
+        .any(|pair| (pair[1] == database && !is_user(pair[0])) || pair[1].strip_prefix("-d") == Some(database));
     (is_client && !is_chosen_elsewhere && !is_named).then_some(database)
 }
 
@@ -92,6 +97,10 @@ mod tests {
             ("pg_dump -U postgres app", "psql -U postgres", Some("app")),
             ("pg_dump -d app -Fc -U postgres", "pg_restore -U postgres -d postgres --clean", Some("app")),
             ("pg_dump --dbname=app", "psql app2", Some("app")),
+            ("pg_dump -U app app", "pg_restore -U app -d postgres", Some("app")),
+            ("pg_dump -U app app", "psql --username=app --dbname=postgres", Some("app")),
+            ("pg_dump -U app app", "psql -U app", None),
+            ("pg_dump -U app app", "pg_restore -U app -d app", None),
             ("pg_dump -U postgres -Fc app", "pg_restore -U postgres -dapp", None),
             ("pg_dump -U postgres -Fc app", "pg_restore -d postgres --create", None),
             ("pg_dump -C app", "psql", None),
