@@ -33,9 +33,13 @@ impl Sizes {
         self.0.get(node_id)?.last_uses.get(name)
     }
 
+    pub fn has_answer(&self, node_id: &str) -> bool {
+        self.0.contains_key(node_id)
+    }
+
     /// Whether the copy's node has given no answer, although it is new enough to mark copies.
     pub fn lacks_answer(&self, copy: &Volume) -> bool {
-        copy.is_marked && !self.0.contains_key(&copy.node_id)
+        copy.is_marked && !self.has_answer(&copy.node_id)
     }
 
     pub fn is_absent(&self, copy: &Volume) -> bool {

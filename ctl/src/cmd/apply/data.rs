@@ -170,6 +170,14 @@ async fn search(
             }
             places.empty.extend(sizes.is_empty(name, &node.id).then_some(&*node.id));
         }
+        let unmeasured =
+            Vec::from_iter(places.with.iter().map(|(node, _)| *node).filter(|node| !sizes.has_answer(&node.id)));
+        if !unmeasured.is_empty() {
+            let nodes = node_names(&unmeasured);
+            findings.warn(format!(
+                "{nodes} did not say when the volume {name} was last used, so check that it has the newest data"
+            ));
+        }
         found.extend(
             places.choose(stack, name, findings)?.map(|node| Found { name: (*name).clone(), node: node.clone() }),
         );
