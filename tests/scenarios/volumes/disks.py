@@ -98,3 +98,19 @@ def test_an_import_stops_no_task_for_a_disk_that_it_cannot_replace(cluster: Clus
     with mounted(cluster.files("data") / point, cluster.files("data") / point):
         expect(cluster.refusal("volume", "import", "data", directory, "--force"), "that directory cannot be replaced")
     assert [row["id"] for row in cluster.running("db")] == [task["id"]]
+
+
+@pytest.mark.full
+@pytest.mark.requires("bindfs")
+def test_a_target_that_cannot_exchange_directories_is_refused_before_a_task_stops(cluster: Cluster) -> None:
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data")
+    (task,) = cluster.running("db")
+    target = "w2" if task["node"] == "w1" else "w1"
+    volumes = cluster.daemon_of(target) / "root/volumes"
+    # Like NFS, this file system takes no flags of renameat2.
+    run("bindfs", "-o", "nonempty", volumes, volumes)
+    try:
+        expect(cluster.refusal("volume", "move", "data", "--to", target), "cannot exchange two directories")
+    finally:
+        run("umount", "--lazy", volumes)
+    assert [it["id"] for it in cluster.running("db")] == [task["id"]]

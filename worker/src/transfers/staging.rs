@@ -19,6 +19,7 @@ use goat_proto::convert::WireEnum;
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
@@ -79,8 +80,27 @@ pub(super) fn check_space(tree: &Tree, bytes: u64) -> Result<(), Error> {
     )))
 }
 
+/// Whether the file system of a directory refuses to exchange two directories. Other errors are left to the steps that meet them.
+fn lacks_exchange(dir: &Path) -> bool {
+    let [one, other] = ["probe-1", "probe-2"].map(|name| dir.join(name));
+    let are_created = std::fs::create_dir_all(&one).and(std::fs::create_dir_all(&other)).is_ok();
+    let exchanged = renameat_with(CWD, &one, CWD, &other, RenameFlags::EXCHANGE);
+    // They also end with the staging volume.
+    let _ = std::fs::remove_dir(one).and(std::fs::remove_dir(other));
+    are_created && matches!(exchanged, Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP))
+}
+
 /// Refuses a volume of this machine that the transfer must not replace.
 pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    let is_preparing = order.phase == TransferPhase::Preparing.wire_name();
+    let staging = job.machine.volumes().staging_dir(job.id).await?;
+    let probed = staging.clone();
+    if is_preparing && blocking(move || Ok(lacks_exchange(&probed))).await? {
+        return Err(Error::permanent(
+            "the file system of Docker's volumes on the target cannot exchange two directories, like NFS or ZFS before 2.2; choose \
+             another node, or put Docker's data on ext4, XFS or Btrfs",
+        ));
+    }
     let Some(present) = job.machine.volumes().find_volume(name).await? else { return Ok(()) };
     let may_overwrite = order.overwrites && !order.spared_volumes.iter().any(|spared| spared == name);
     // The managers have checked the copies that they know.
@@ -110,7 +130,6 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
             dir.display()
         )));
     }
-    let staging = job.machine.volumes().staging_dir(job.id).await?;
     if dir.parent().and_then(mount_points::mount_point_of) != mount_points::mount_point_of(&staging) {
         return Err(Error::permanent(format!(
             "{} is on another file system than Docker's other volumes, so that directory cannot be replaced; remove the link or \
@@ -120,7 +139,6 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     }
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     // Once the tasks have stopped, the exchange waits for a reader that has come since.
-    let is_preparing = order.phase == TransferPhase::Preparing.wire_name();
     job.machine.check_users(name, |user| user.can_write || is_preparing).await
 }
 
