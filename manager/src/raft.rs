@@ -43,6 +43,7 @@ use crate::config::Config;
 use crate::duty::Duty;
 use admission::LocalLog;
 use coalescer::Coalescer;
+use failover::leader_transfer::Resignation;
 use failover::{leader_process, open_connections};
 use machine::{Machine, View};
 use manager_identity::KnownPeers;
@@ -122,6 +123,7 @@ struct Inner {
     leader_contact_ms: AtomicU64,
     /// When a leader last announced that it hands over, by the same clock.
     handover_ms: AtomicU64,
+    resignation: Resignation,
 }
 
 /// The calls that concurrent requests share.
@@ -193,6 +195,7 @@ impl Group {
             meters,
             leader_contact_ms: AtomicU64::new(0),
             handover_ms: AtomicU64::new(0),
+            resignation: Resignation::default(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -295,6 +298,10 @@ impl Group {
             0 => None,
             leader_contact_ms => Some(clock::boot_ms().saturating_sub(leader_contact_ms)),
         }
+    }
+
+    fn resignation(&self) -> &Resignation {
+        &self.inner.resignation
     }
 
     /// The current leader, as far as this manager knows.

@@ -157,6 +157,10 @@ pub(super) async fn transfer_leader(
             if !member.is_voter {
                 return Err(Status::failed_precondition(format!("{} is a learner and cannot lead", member.name)));
             }
+            // The attempt would cost an election.
+            if group.unreachable_peers().iter().any(|peer| peer.id == member.id) {
+                return Err(Status::unavailable(format!("{} does not answer and cannot lead", member.name)));
+            }
             member.id
         }
     };

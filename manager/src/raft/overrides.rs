@@ -7,7 +7,7 @@
 //! | [`triggers`] | With its own timers off, it still sends heartbeats and takes snapshots on request. |
 //! | [`election`] | A leadership transfer to a manager that does not exist ends the leader's lease, and does nothing else. A follower has that lease after a restart, too. |
 //! | [`follower`] | A heartbeat does not wait for the fsync of later entries. |
-//! | [`confirm`] | A follower answers an append without entries and without a previous entry by its vote alone. |
+//! | [`confirm`] | A follower answers an append without entries and without a previous entry by its vote alone. A leader that has begun a transfer sends no more heartbeats. |
 //! | [`network`] | A new leader first sends its own first entry, and continues where a follower's hint says. An answer confirms no read that began after its request. |
 
 pub(crate) mod confirm;

@@ -96,6 +96,16 @@ async fn an_append_of_nothing_is_answered_by_the_vote_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_has_begun_a_transfer_sends_no_heartbeat_and_stays_the_leader() {
+    let mut node = Node::leader().await;
+    node.raft.trigger().transfer_leader(2).await.unwrap();
+    advance(LONG).await;
+    node.raft.trigger().heartbeat().await.unwrap();
+    assert!(timeout(LONG, node.appends.recv()).await.is_err());
+    assert_eq!(node.raft.with_raft_state(|state| state.server_state).await.unwrap(), ServerState::Leader);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_new_leader_begins_with_its_own_entry_and_follows_a_hint() {
     let mut node = Node::elected().await;
     let first = node.append().await;

@@ -27,3 +27,33 @@ fn a_worker_finds_managers_that_joined_during_its_session() {
     cluster.ok("service scale web 2");
     assert!(cluster.list("task ls").iter().any(|known| known["id"] == task), "the task was restarted");
 }
+
+#[test]
+fn writes_go_on_if_the_successor_of_a_leader_does_not_take_over() {
+    let cluster = Cluster::up_with(3, 3, "--runtime process --slow-disks");
+    cluster.ok("run --name web --driver process /bin/sleep 1000");
+    let task = cluster.json("task ls")[0]["id"].clone();
+    let before = cluster.json("status");
+    let successor = if before["leader"] == "m2" { "m3" } else { "m2" };
+    // It answers heartbeats, and refuses the transfer, since it has not synced the entry of the audit log in time.
+    cluster.testcluster(&format!("slow-disk {successor} 2s"));
+    // Whether the election ends before this command does depends on who campaigns first.
+    cluster.run(&format!("--timeout 4s operator raft transfer-leader --to {successor}"));
+    cluster.testcluster(&format!("slow-disk {successor} 0ms"));
+    cluster.ok("service scale web 2");
+    assert!(cluster.json("status")["term"].as_u64() > before["term"].as_u64(), "no transfer has begun");
+    assert!(cluster.list("task ls").iter().any(|known| known["id"] == task), "the task was restarted");
+}
+
+#[test]
+fn leadership_is_not_offered_to_a_manager_that_is_down() {
+    let cluster = Cluster::up(3, 1);
+    let before = cluster.json("status");
+    let down = if before["leader"] == "m2" { "m3" } else { "m2" };
+    cluster.testcluster(&format!("kill {down}"));
+    until("the leader misses it", || cluster.list("manager ls").iter().any(|peer| peer["reachable"] == false));
+    let transfer = cluster.run(&format!("--timeout 2s operator raft transfer-leader --to {down}"));
+    assert!(transfer.code != 0 && transfer.err.contains("does not answer and cannot lead"), "{}", transfer.err);
+    cluster.ok("run --name web --driver process /bin/sleep 1000");
+    assert_eq!(cluster.json("status")["term"], before["term"]);
+}

@@ -3,10 +3,33 @@
 use std::time::Duration;
 
 use openraft::type_config::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::raft::proposer::Error;
 use crate::raft::{Group, Leader};
+
+/// The last term in which this manager has begun a transfer, and the time by which its successor should lead.
+///
+/// From the start of a transfer, Raft takes no write and sends no heartbeat in that term. If the successor does not campaign, only an
+/// election ends that, and only silence causes one.
+#[derive(Debug, Default)]
+pub(crate) struct Resignation(Mutex<Option<(u64, Instant)>>);
+
+impl Resignation {
+    /// A repeated transfer keeps the first deadline.
+    fn record(&self, term: u64, deadline: Instant) {
+        let mut last = self.0.lock();
+        if last.is_none_or(|(last_term, _)| last_term < term) {
+            *last = Some((term, deadline));
+        }
+    }
+
+    /// Whether the leader of this term must be silent, since nobody has taken over in time.
+    pub(crate) fn is_overdue(&self, term: u64) -> bool {
+        self.0.lock().is_some_and(|(last_term, deadline)| last_term == term && deadline <= Instant::now())
+    }
+}
 
 /// The reachable voter with the longest matching log.
 fn choose_successor(
@@ -36,8 +59,10 @@ pub async fn transfer_leadership(group: &Group, to: u64, timeout: Duration) -> R
     let deadline = Instant::now() + timeout;
     let mut metrics = group.metrics();
     if to != group.id() {
+        let term = group.with_metrics(|metrics| metrics.current_term);
         let trigger = group.raft().trigger();
         trigger.transfer_leader(to).await.map_err(|fatal_error| Error::Stopped(fatal_error.to_string()))?;
+        group.resignation().record(term, Instant::now() + group.network().contact.vote_deadline());
     }
     loop {
         if let Some(leader) = group.leader().filter(|leader| leader.id == to || !leader.is_self) {
@@ -54,6 +79,16 @@ pub async fn transfer_leadership(group: &Group, to: u64, timeout: Duration) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resignation_is_overdue_only_in_its_term_and_from_its_first_deadline() {
+        let (resignation, second) = (Resignation::default(), Duration::from_secs(1));
+        resignation.record(2, Instant::now() + second);
+        assert!(!resignation.is_overdue(2));
+        tokio::time::advance(second).await;
+        resignation.record(2, Instant::now() + second);
+        assert_eq!([2, 3].map(|term| resignation.is_overdue(term)), [true, false]);
+    }
 
     #[test]
     fn leadership_goes_to_the_reachable_voter_with_the_longest_log() {

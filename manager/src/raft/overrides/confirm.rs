@@ -107,7 +107,9 @@ async fn confirm_once(group: &Group) -> Result<(), Error> {
     let (is_leader, vote, sets, members) = group.with_metrics(|metrics| {
         let membership = metrics.membership_config.membership();
         let members: BTreeMap<_, _> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-        (metrics.state == ServerState::Leader, metrics.vote, membership.get_joint_config().clone(), members)
+        // The followers take each question for a heartbeat, and would never replace a leader that takes no more writes.
+        let is_leader = metrics.state == ServerState::Leader && !group.resignation().is_overdue(metrics.current_term);
+        (is_leader, metrics.vote, membership.get_joint_config().clone(), members)
     });
     if !is_leader {
         return Err(Error::NotLeader);
