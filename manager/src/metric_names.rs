@@ -85,6 +85,8 @@ metrics! {
         "1 if the newest attempt of a backup has failed, else 0";
     BACKUP_LATE = gauge "goat_volume_backup_late" ["volume"]
         "1 if a scheduled backup has been missing for an hour, else 0";
+    BACKUP_PAUSED = gauge "goat_volume_backup_paused" ["volume"]
+        "1 if no backup is made because the volume does not have the data of its backups, else 0";
     BACKUP_WARNED = gauge "goat_volume_backup_warned" ["volume"]
         "1 if the last backup has a warning, or is far smaller than an earlier one, else 0";
     NOTICES = gauge "goat_webhook_waiting_notices" [] "Notices that the webhook has not accepted yet";

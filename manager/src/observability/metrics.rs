@@ -186,6 +186,7 @@ struct BackupMetrics {
     last_at_ms: u64,
     has_failed: bool,
     is_late: bool,
+    is_paused: bool,
     has_warned: bool,
 }
 
@@ -207,6 +208,7 @@ impl StateMetrics {
                 last_at_ms: row.last.as_ref().map_or(0, |last| last.at_ms),
                 has_failed: row.failure.is_some(),
                 is_late: row.late_since_ms(view.now_ms()).is_some(),
+                is_paused: state.awaits_restore(row),
                 has_warned: row.is_last_doubtful(),
             })),
             notices: state.notices().len(),
@@ -230,6 +232,7 @@ impl StateMetrics {
         )?;
         writer.write_labeled(&metric_names::BACKUP_FAILED, backups().map(|(volume, row)| (volume, row.has_failed)))?;
         writer.write_labeled(&metric_names::BACKUP_LATE, backups().map(|(volume, row)| (volume, row.is_late)))?;
+        writer.write_labeled(&metric_names::BACKUP_PAUSED, backups().map(|(volume, row)| (volume, row.is_paused)))?;
         writer.write_labeled(&metric_names::BACKUP_WARNED, backups().map(|(volume, row)| (volume, row.has_warned)))?;
         writer.write(&metric_names::NOTICES, self.notices)?;
         writer.write(&metric_names::NODES_DRAINING, self.draining)?;
