@@ -179,6 +179,15 @@ def test_a_link_is_not_saved_in_place_of_the_files(cluster: Cluster, directory: 
     expect(output_of_failure(refusal), "is a link")
 
 
+def test_no_store_is_created_among_the_files_of_another_program(cluster: Cluster, directory: Path) -> None:
+    upload = directory / "store/data/ab" / ("ab" * 32)
+    upload.parent.mkdir(parents=True)
+    upload.write_text("photo")
+    options = ["--pause", "--store", directory / "store", "--password-secret", "password", "--keep-last", 1]
+    expect(cluster.refusal("volume", "backup", "data", *options), "which restic could delete", "store/backups")
+    assert [path.name for path in (directory / "store").iterdir()] == ["data"]
+
+
 def test_the_first_backup_of_a_volume_does_not_replace_a_store_that_is_missing(cluster: Cluster, directory: Path) -> None:
     save(cluster, directory, "rows")
     (directory / "store").rename(directory / "unmounted")

@@ -36,7 +36,7 @@ use tokio::process::Command;
 use tokio::sync::{Notify, mpsc};
 use tracing::debug;
 
-use super::file_search::has_entries;
+use super::file_search::{self, has_entries};
 use super::job::{Error, Machine, blocking};
 use crate::runtime::fstab::Fstab;
 use crate::runtime::process::supervise::reset_oom_score;
@@ -233,6 +233,7 @@ impl<'a> Restic<'a> {
             Err(error) if may_create && is_absent(self.store(), &error.text) => {
                 self.check_has_no_keys().await?;
                 self.check_is_mounted().await?;
+                self.check_has_no_other_files().await?;
                 // The store has answered, and its creation takes several requests in a row.
                 self.run(&["init"], LIST_TIMEOUT).await?;
                 Ok(Vec::new())
@@ -309,6 +310,25 @@ impl<'a> Restic<'a> {
                 return Err(Error::permanent(format!(
                     "the store {store} lacks its file config; put that back, or name another store"
                 )));
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Refuses a directory with files where restic keeps its own. A prune deletes those whose names look like its ids.
+    async fn check_has_no_other_files(&self) -> Result<(), Error> {
+        let store = self.store().to_owned();
+        blocking(move || {
+            let parts = ["data", "index", "locks", "snapshots"].map(|part| Path::new(&store).join(part));
+            for part in parts.iter().filter(|part| part.is_absolute()) {
+                if let Some(file) = file_search::find(part, |entry| Ok(!entry.file_type()?.is_dir()))? {
+                    return Err(Error::permanent(format!(
+                        "{store} is no store yet, and has {:?}, which restic could delete; name a new directory, such as {}/backups",
+                        part.join(file),
+                        store.trim_end_matches('/')
+                    )));
+                }
             }
             Ok(())
         })
