@@ -296,6 +296,8 @@ def test_apply_names_what_happens_to_backups(cluster: Cluster, project: Project,
     other = Project(cluster, directory / "report", "report")
     other.write({"reader": service("data:/data:ro")}, volumes={"data": {"external": True, "x-goat": {"backup": False}}})
     expect(other.apply(), "the backups of data stay, since the stack shop has set them up")
+    other.write({"reader": service("data:/data:ro")}, volumes=volumes("nas"))
+    expect(other.apply("--dry-run"), "replaces the settings with which the stack shop saves data")
     cluster.remove_services()
     cluster.remove_volumes()
     project.write({"db": service("data:/data")}, volumes=volumes("nas"))

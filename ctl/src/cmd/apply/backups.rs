@@ -51,6 +51,11 @@ impl BackupChanges {
                 ));
                 continue;
             }
+            if let Some(owner) = owner {
+                print_stderr(&format!(
+                    "warning: this file replaces the settings with which the stack {owner} saves {name}; to keep those, remove its `x-goat.backup`"
+                ));
+            }
             let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
                 warn_about_unused_options(stack, name, wanted);
