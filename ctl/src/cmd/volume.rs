@@ -146,10 +146,11 @@ async fn remove(context: &CommandContext, volume: &Volume, keeps_data: bool, spa
     context.client.unary(request, Control::forget_volume).await?;
     if !volume.services.is_empty() && !volume.is_spare {
         let data = match spares {
-            [] => "without the data".into(),
-            nodes => format!("on {} with the earlier copy", nodes.join(" or ")),
+            [] => format!("without the data of {}", volume.name),
+            [node] => format!("on {node} with the earlier copy of {}", volume.name),
+            _ => format!("with the earlier copy of {} that was used last", volume.name),
         };
-        print_stderr(&format!("warning: {} may now start {data} of {}", volume.services.join(", "), volume.name));
+        print_stderr(&format!("warning: {} may now start {data}", volume.services.join(", ")));
     }
     if keeps_data && volume.node_state == "ready" {
         print_stderr(&format!(

@@ -130,6 +130,7 @@ async fn start(
     if request.force && request.load_command.is_empty() {
         let replaced = target_of(&request);
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
+        set_aside::newer_copy_warnings(volumes, replaced).iter().for_each(|text| print_stderr(text));
         set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
     check_no_node_has(&context.client, &request, volumes).await?;
@@ -286,14 +287,26 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
                  then repeat this command"
             )));
     }
+    // Tasks would wait for a removed node whose copy was used later.
+    let first = removed.iter().map(|it| format!("goatctl volume rm {name} --node {} --forget && ", it.node_id));
+    let give_up = format!("`{}goatctl volume rm {name} --node {node} --forget`", first.collect::<String>());
     // Tasks would start with that copy, and the dump would be loaded over older data.
     if spares.len() > 1 {
         let several: Vec<&str> = spares.iter().map(|it| it.node.as_str()).collect();
-        return Err(Failure::failed(format!("{} have earlier copies of {name}, so no task would start empty", several.join(", ")))
-            .with_hint(format!(
-                "one may be newer than the dump: save each with `goatctl volume export {name} FILE.tar --node NODE`, delete those \
-                 that you do not want with `goatctl volume rm {name} --node NODE`, which needs --force, and repeat this command"
-            )));
+        let other_way = match spares.iter().all(|it| it.is_older_than_backup) {
+            true => "they are older than the last backup".into(),
+            false => format!(
+                "one may be newer than the dump, and {give_up} starts the tasks with the one that was used last"
+            ),
+        };
+        return Err(Failure::failed(format!(
+            "{} have earlier copies of {name}, so no task would start empty",
+            several.join(", ")
+        ))
+        .with_hint(format!(
+            "{other_way}; to load the dump, save each with `goatctl volume export {name} FILE.tar --node NODE`, delete \
+                 each with `goatctl volume rm {name} --node NODE`, which needs --force, and repeat this command"
+        )));
     }
     if let Some(spare) = spares.first() {
         let on = &spare.node;
@@ -307,14 +320,8 @@ fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) -> Result<(
                  {name} {name}-{on}.tar --node {on}`; then delete it with {removal}, and repeat this command"
             )
         } else {
-            // Tasks would wait for a removed node whose copy was used later.
-            let first: Vec<_> = removed
-                .iter()
-                .map(|it| format!("goatctl volume rm {name} --node {} --forget && ", it.node_id))
-                .collect();
-            let first = first.concat();
             format!(
-                "that copy may have data that the dump lacks: `{first}goatctl volume rm {name} --node {node} --forget` starts the tasks with it; \
+                "that copy may have data that the dump lacks: {give_up} starts the tasks with it; \
                  or save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`, and delete it with {removal}"
             )
         };
@@ -569,5 +576,8 @@ mod tests {
             assert!(refusal.contains("b has an earlier copy") && refusal.contains(remedy), "{refusal}");
             assert_eq!(refusal.contains("export"), state == "ready");
         }
+        let refusal =
+            check_empty_start(&lost, &[copy("b", "ready"), copy("c", "ready")], true).unwrap_err().to_string();
+        assert!(refusal.contains("--forget` starts the tasks with the one that was used last"), "{refusal}");
     }
 }

@@ -4,6 +4,7 @@
 use goat_core::model::{Mode, ServiceSpec};
 use goat_proto::v1::{FindVolumesRequest, Node, Volume};
 
+use super::transfer::is_lost;
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::confirmation;
 use crate::exit::{Failure, print_stderr};
@@ -20,6 +21,21 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
         confirm_loss_of(copy, "Replace it?")?;
     }
     Ok(())
+}
+
+/// Names the earlier copies that may have more of a lost volume's data than the backup which takes its place.
+pub(super) fn newer_copy_warnings(volumes: &[Volume], name: &str) -> Vec<String> {
+    let copies = || volumes.iter().filter(|copy| copy.name == name);
+    let may_be_newer = |copy: &&Volume| {
+        copy.is_spare && !copy.is_older_than_backup && !copy.is_made_for_reader && copy.node_state == "ready"
+    };
+    let warning = |Volume { node, .. }: &Volume| {
+        format!(
+            "warning: the earlier copy of {name} on {node} may be newer than the backup; `goatctl volume export {name} \
+             {name}-{node}.tar --node {node}` saves it"
+        )
+    };
+    if copies().any(is_lost) { copies().filter(may_be_newer).map(warning).collect() } else { Vec::new() }
 }
 
 /// Asks on a terminal before a copy is replaced. The refusal says how to save it.
@@ -124,6 +140,22 @@ mod tests {
         assert!(is_replaced(&copy, &names, "c") && is_replaced(&copy, &names, "id"));
         assert!(!is_replaced(&copy, &names, "a") && !is_replaced(&copy, &[], "c"));
         assert!(!is_replaced(&Volume { is_diverged: false, ..copy }, &names, "c"));
+    }
+
+    #[test]
+    fn a_restore_after_a_loss_names_the_copy_that_may_be_newer() {
+        let copy = |node: &str, state: &str| Volume {
+            name: "data".into(),
+            node: node.into(),
+            node_state: state.into(),
+            services: vec!["db".into()],
+            is_spare: node != "c",
+            is_older_than_backup: node == "b",
+            ..Volume::default()
+        };
+        let warnings = |state| newer_copy_warnings(&[copy("a", "ready"), copy("b", "ready"), copy("c", state)], "data");
+        assert!(matches!(&warnings("down")[..], [only] if only.contains("data-a.tar --node a")));
+        assert_eq!(warnings("ready"), [""; 0]);
     }
 
     #[test]
