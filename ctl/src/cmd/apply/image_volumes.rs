@@ -98,7 +98,9 @@ fn warn_of_hidden_data(
 ) {
     for path in lost_paths(nodes, after).filter(|path| lost_paths(nodes, before).all(|old| old != *path)) {
         let has_data = |mount: &&Mount| Path::new(path).starts_with(&mount.target) && known.has(mount, before);
-        if let Some(outer) = before.mounts.iter().find(has_data) {
+        // The loss of a mount has a refusal of its own.
+        let stays = |mount: &&Mount| after.mounts.iter().any(|later| later.target == mount.target);
+        if let Some(outer) = before.mounts.iter().filter(stays).find(has_data) {
             let (name, hidden) = (&before.name, describe(&source_of(outer, before)));
             findings.warn(format!(
                 "the image of {name} declares a volume at {path:?}, which hides what {hidden} has there; if that is data, go back \
