@@ -69,7 +69,7 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 #[derive(Debug, Clone, Copy)]
 pub struct Selection<'a> {
     pub covered: &'a Covered,
-    /// The directories that are packed without their contents.
+    /// The directories whose files are not packed. Their subdirectories are, if they have no files.
     pub hollow: &'a BTreeSet<PathBuf>,
     pub is_writable: bool,
     /// `None` also packs what git ignores.
@@ -236,6 +236,11 @@ impl<'a> Packer<'a> {
             self.add(&path, kind, access, &data)?;
             if kind.is_dir() && !hollow.contains(&path) {
                 self.add_children(&path)?;
+            } else if kind.is_dir() && !has_files(&self.dir.join(&path), ignored) {
+                // Programs expect the empty directories of their project. What git ignores there is data, and needs no warning.
+                let named = self.packed.ignored.len();
+                self.add_children(&path)?;
+                self.packed.ignored.truncate(named);
             }
         }
         Ok(())

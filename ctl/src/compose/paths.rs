@@ -49,6 +49,27 @@ enum Kind {
 /// The kind of each path, with one of its mounts.
 type Kinds<'a> = BTreeMap<PathBuf, (Kind, ProjectPath<'a>)>;
 
+/// A mount of a project's volume that brings no files itself.
+struct View {
+    volume: String,
+    subpath: PathBuf,
+    covered: Covered,
+}
+
+impl View {
+    /// Whether the mount shows this path of its volume, or a part of it.
+    fn shows(&self, path: &Path) -> bool {
+        let is_uncovered = |rest: &Path| rest.ancestors().all(|part| !self.covered.contains_key(part));
+        self.subpath.starts_with(path) || path.strip_prefix(&self.subpath).is_ok_and(is_uncovered)
+    }
+}
+
+/// What the paths of all services have become.
+struct Layout<'a> {
+    kinds: &'a Kinds<'a>,
+    views: Vec<View>,
+}
+
 /// The results of [`resolve`] that are not a part of a service.
 #[derive(Debug)]
 pub struct Resolved {
@@ -164,7 +185,27 @@ fn classify_inner(
     if !is_whole_project {
         warn_about_own_volume(field, &outer.relative, has_outer_volume.then_some(volume.as_str()));
     }
-    if is_written { None } else { Some(if has_files { Kind::Copy(copy) } else { Kind::Data(data) }) }
+    // The files of such a volume come with the mount of an outer writer.
+    let has_content = path.exists() && !archive::is_empty(path);
+    match () {
+        () if is_written || (has_content && !has_outer_writer(path, drafts)) => None,
+        () if has_content => Some(Kind::Copy(copy)),
+        () => Some(Kind::Data(data)),
+    }
+}
+
+/// Whether a service can write a directory through its mount of an outer one.
+fn has_outer_writer(dir: &Path, drafts: &[PartialService<'_>]) -> bool {
+    drafts.iter().any(|draft| {
+        let writers = draft.paths.iter().filter(|outer| is_writer(outer));
+        writers.filter_map(|outer| target_inside(outer, dir)).any(|target| draft.targets().all(|used| used != target))
+    })
+}
+
+/// Returns the path in the container at which a mount shows an inner directory.
+fn target_inside(outer: &ProjectPath<'_>, inner: &Path) -> Option<String> {
+    let rest = inner.strip_prefix(&outer.path).ok().filter(|_| inner != outer.path)?;
+    Some(Path::new(&outer.mount.target).join(rest).display().to_string())
 }
 
 /// `existing` is the volume of the outer directory, in which the inner one may have been a subpath.
@@ -239,22 +280,77 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     let volumes: Vec<(&String, &ProjectPath<'_>)> = volumes.collect();
     volumes.iter().for_each(|(name, one)| warn_about_unused_volume(name, one, context));
     kinds.values().for_each(|(kind, one)| warn_about_data_elsewhere(kind, one, drafts, context));
+    volumes.iter().for_each(|(name, one)| warn_about_inner_volumes(name, one, &volumes, context));
+    drafts.iter_mut().for_each(|draft| add_inner_volumes(draft, &volumes));
+    let layout = Layout { views: views_of(drafts, &kinds, &ignored), kinds: &kinds };
     for draft in drafts {
-        add_inner_volumes(draft, &volumes);
-        let is_file = |target: &str| {
-            draft.spec.files.iter().any(|file| file.target == target && !file.is_archive)
-                || draft.paths.iter().any(|one| one.mount.target == target && kinds[&one.path].0 == Kind::File)
-                || draft.spec.mounts.iter().any(|mount| mount.target == target && looks_like_file(mount))
-        };
-        let targets: Covered = draft.targets().map(|target| (target.into(), !is_file(target))).collect();
+        let targets = targets_of(draft, &kinds);
         for one in std::mem::take(&mut draft.paths) {
-            let added = add(&one, &kinds, &below(&targets, &one.mount.target), context, &seeds, &mut draft.spec);
+            let added = add(&one, &layout, &below(&targets, &one.mount.target), context, &seeds, &mut draft.spec);
             added
                 .unwrap_or_else(|error| one.field.error(format!("{} cannot be sent: {error}; {REMEDY}", one.relative)));
         }
     }
     let directories = volumes.into_iter().map(|(name, one)| (name.clone(), one.relative.clone())).collect();
     Resolved { directories, sent: seeds.into_sent() }
+}
+
+/// Returns all targets of a service.
+fn targets_of(draft: &PartialService<'_>, kinds: &Kinds<'_>) -> Covered {
+    let is_file = |target: &str| {
+        draft.spec.files.iter().any(|file| file.target == target && !file.is_archive)
+            || draft.paths.iter().any(|one| one.mount.target == target && kinds[&one.path].0 == Kind::File)
+            || draft.spec.mounts.iter().any(|mount| mount.target == target && looks_like_file(mount))
+    };
+    draft.targets().map(|target| (target.into(), !is_file(target))).collect()
+}
+
+fn views_of(drafts: &[PartialService<'_>], kinds: &Kinds<'_>, ignored: &Ignored<'_>) -> Vec<View> {
+    let has_only_directories =
+        |dir: &Path| dir.exists() && !archive::is_empty(dir) && !archive::has_files(dir, Some(ignored));
+    let mut views = Vec::new();
+    for draft in drafts {
+        let targets = targets_of(draft, kinds);
+        for one in &draft.paths {
+            let (volume, subpath) = match &kinds[&one.path].0 {
+                Kind::Copy(volume) if one.mount.read_only => (volume, ""),
+                Kind::Part { volume, subpath, is_data } if !is_data || has_only_directories(&one.path) => {
+                    (volume, subpath.as_str())
+                }
+                _ => continue,
+            };
+            views.push(View {
+                volume: volume.clone(),
+                subpath: subpath.into(),
+                covered: below(&targets, &one.mount.target),
+            });
+        }
+    }
+    views
+}
+
+/// After `stack rm`, no mount shows that a part of a directory had a volume of its own.
+fn warn_about_inner_volumes(
+    outer: &str,
+    one: &ProjectPath<'_>,
+    used: &[(&String, &ProjectPath<'_>)],
+    context: &Context<'_>,
+) {
+    let ProjectPath { field, relative, .. } = one;
+    let target = context.target;
+    let is_mounted = |name: &str| target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == name);
+    if !target.data.contains(outer) || is_mounted(outer) {
+        return;
+    }
+    let own_names = volume_names(relative, context);
+    let starts = if relative == "." { volume_names("", context) } else { own_names.clone().map(|name| name + ".") };
+    let is_inner = |name: &&String| starts.iter().any(|start| name.starts_with(start)) && !own_names.contains(name);
+    for inner in target.data.iter().filter(is_inner).filter(|name| used.iter().all(|(used, _)| used != name)) {
+        field.warn(format!(
+            "does not show the volume {inner}, which may have the data of a directory inside {relative}; if a service with a profile \
+             mounts that directory, select it; otherwise mount the directory itself, or remove the volume"
+        ));
+    }
 }
 
 /// The name of a volume depends on the checkout that has created it, so a restore may have brought the other name.
@@ -294,6 +390,11 @@ fn warn_about_data_elsewhere(kind: &Kind, one: &ProjectPath<'_>, drafts: &[Parti
             "gets the project's files, not what {} writes into {volume}; if that service has a profile, select it, too",
             writer.name
         )),
+        (Kind::ReadOnly, None) if volume_names(relative, context).contains(&volume) && !is_sent_read_only(one, drafts, context) => {
+            field.warn(format!(
+                "gets the project's files, not the data in {volume}; to keep that, mount the volume by its `name`"
+            ));
+        }
         _ => {}
     }
 }
@@ -312,9 +413,8 @@ fn below(targets: &Covered, parent: &str) -> Covered {
 /// A service that mounts a directory also sees what others write into its subdirectories.
 fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &ProjectPath<'a>)]) {
     for outer in draft.paths.clone() {
-        for (_, inner) in volumes.iter().filter(|(_, inner)| inner.path != outer.path) {
-            let Ok(rest) = inner.path.strip_prefix(&outer.path) else { continue };
-            let target = Path::new(&outer.mount.target).join(rest).display().to_string();
+        for (_, inner) in volumes {
+            let Some(target) = target_inside(&outer, &inner.path) else { continue };
             if draft.targets().all(|used| used != target) {
                 draft
                     .paths
@@ -326,7 +426,7 @@ fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &P
 
 fn add(
     one: &ProjectPath<'_>,
-    kinds: &Kinds<'_>,
+    Layout { kinds, views }: &Layout<'_>,
     covered: &Covered,
     context: &Context<'_>,
     seeds: &Seeds<'_>,
@@ -376,7 +476,10 @@ fn add(
         return Ok(());
     }
     let takes_files = matches!(kind, Kind::Copy(_));
-    let destination = Destination { volume, subpath, takes_files, covered, hollow: data_parts(kinds, volume) };
+    // What this service covers must still reach the volume if another mount shows it.
+    let mut unseen = covered.clone();
+    unseen.retain(|path, _| !views.iter().any(|view| view.volume == *volume && view.shows(path)));
+    let destination = Destination { volume, subpath, takes_files, covered: &unseen, hollow: data_parts(kinds, volume) };
     let seed = seeds.of(one, &destination, spec)?;
     spec.files.extend(seed);
     Ok(())

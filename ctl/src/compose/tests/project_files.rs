@@ -259,3 +259,63 @@ fn a_new_service_is_warned_if_the_data_of_its_directory_is_elsewhere() {
     }
     assert_eq!(applied_after(tool, &[], tool).1, "");
 }
+
+/// Returns the paths that reach volumes, each after the target of its mount.
+fn sent_paths(files: &[(&str, &[u8])], services: &str) -> String {
+    let dir = project_with(files);
+    assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
+    let text = format!("name: s\nservices: {{{}}}", services.replace("volumes", "image: 'a:1', volumes"));
+    let (stack, _) =
+        load_in(dir.path(), &text, Target { has_subpaths: true, ..Target::default() }).expect("it is valid");
+    let paths =
+        stack.sent_directories.iter().flat_map(|it| it.files.keys().map(|path| Path::new(&it.target).join(path)));
+    Vec::from_iter(paths.map(|path| path.display().to_string())).join(" ")
+}
+
+#[test]
+fn what_a_writer_covers_is_sent_if_another_mount_shows_it() {
+    let files: [(&str, &[u8]); 2] = [("app/main", b"a"), ("app/conf/c", b"b")];
+    let all = "/app/conf /app/conf/c /app/main";
+    for (services, expected) in [
+        ("w: {volumes: ['./app:/app', '/app/conf']}", "/app/main"),
+        ("w: {volumes: ['./app:/app', './app/conf:/app/conf:ro']}", all),
+        ("w: {volumes: ['./app:/app', '/app/conf']}, r: {volumes: ['./app/conf:/c:ro']}", all),
+        ("w: {volumes: ['./app:/app', '/app/conf']}, r: {volumes: ['./app:/r:ro']}", all),
+        ("w: {volumes: ['./app:/app', '/app/conf']}, r: {volumes: ['./app:/r:ro', '/r/conf']}", "/app/main"),
+    ] {
+        assert_eq!(sent_paths(&files, services), expected, "{services}");
+    }
+    let whole = mounted(&files, &["'.:/src', ./app/conf:/src/app/conf:ro"], &[]);
+    assert!(whole[0].ends_with(":/src, archive /src, archive /src/app/conf"), "{whole:?}");
+}
+
+#[test]
+fn an_inner_directory_keeps_its_empty_directories() {
+    let files: [(&str, &[u8]); 3] =
+        [("app/main", b"a"), ("app/tmp/views/.gitignore", b"*"), ("app/tmp/views/local", b"b")];
+    for (services, expected) in [
+        ("w: {volumes: ['./app:/app', './app/tmp:/app/tmp']}", "/app/tmp/views"),
+        ("w: {volumes: ['./app:/app']}, t: {volumes: ['./app/tmp:/tmp']}", "/app/tmp/views"),
+        ("w: {volumes: ['.:/all']}, r: {volumes: ['./app/tmp:/r:ro']}", "/all/app/tmp/views"),
+    ] {
+        let sent = sent_paths(&files, services);
+        assert!(sent.contains(expected) && !sent.contains("local"), "{services}: {sent}");
+    }
+}
+
+#[test]
+fn an_ignored_directory_of_a_mounted_project_fills_the_volume_of_its_reader() {
+    let files: [(&str, &[u8]); 2] = [(".gitignore", b"dist/"), ("dist/index", b"a")];
+    let sent = sent_paths(&files, "w: {volumes: ['.:/app']}, r: {volumes: ['./dist:/usr/share/www:ro']}");
+    assert!(sent.contains("/app/dist/index"), "{sent}");
+}
+
+#[test]
+fn a_removed_stack_is_warned_of_the_volumes_that_it_no_longer_mounts() {
+    let web = "web: {volumes: ['.:/app']}";
+    let both = format!("{web}, save: {{volumes: ['./uploads:/u:ro']}}");
+    assert!(applied_after(&both, &[], web).1.contains("does not show the volume s__data.uploads,"));
+    assert_eq!(applied_after(&both, &[], &both).1, "");
+    let (_, warnings) = applied_after("a: {volumes: ['./www:/www']}", &[], "a: {volumes: ['./www:/www:ro']}");
+    assert!(warnings.contains("not the data in s__copy.www;"), "{warnings}");
+}
