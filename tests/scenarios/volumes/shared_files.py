@@ -178,3 +178,21 @@ def test_the_journal_of_a_local_database_stays_on_the_laptop(project: Project) -
     (project.directory / "src/db.sqlite3").unlink()
     (project.directory / "src/db.sqlite3-wal").write_bytes(b"\x37\x7f\x06\x82pages")
     expect(project.refusal(), "db.sqlite3-wal", "a database cannot be sent")
+
+
+def test_a_file_can_take_the_place_of_a_directory_that_was_mounted_inside_a_volume(project: Project) -> None:
+    project.define(web=service("./src:/app", "./env:/app/env:ro"))
+    project.apply()
+    project.write("env", "A=1")
+    project.apply("--force")
+    assert project.inside("web", "cat /app/env") == "A=1"
+    project.change("rollback", "web")
+    project.inside("web", "test -d /app/env")
+
+
+def test_a_read_only_mount_over_its_own_directory_has_the_files_and_their_changes(project: Project) -> None:
+    project.define(web=service("./src:/app", "./src/config:/app/config:ro"))
+    for content in ["first", "later"]:
+        project.write("src/config/settings", content)
+        project.apply()
+        assert project.inside("web", "cat /app/config/settings") == content

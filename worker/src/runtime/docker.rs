@@ -259,7 +259,8 @@ impl Runtime for DockerRuntime {
         // The volume may have been restored or changed while the task was held.
         subpaths::prepare(self, request).await?;
         volume_records::record_use(self, request).await?;
-        seeds::fill(self, request).await
+        seeds::fill(self, request).await?;
+        container::stale_points::remove(self, request).await
     }
 
     async fn finish(&self, meta: &TaskMeta, state: TaskState) -> Result<(), Error> {

@@ -15,6 +15,7 @@ mod ports;
 pub(super) mod resume;
 pub(super) mod seeds;
 pub(super) mod settings;
+pub(super) mod stale_points;
 pub(super) mod stop;
 pub(super) mod subpaths;
 pub(super) mod volume_access;
