@@ -5,7 +5,7 @@ use std::io::Read;
 
 use serde::{Deserialize, Serialize};
 
-use crate::check::check_state;
+use crate::check::check_consistency;
 use crate::model::Version;
 use crate::state::{self, State};
 
@@ -80,7 +80,7 @@ pub fn load(input: impl Read) -> Result<LoadedSnapshot, LoadError> {
     }
     let header = reader.header().clone();
     let state = State::from_rows(rows.iter().map(|(key, value)| (key, value)))?;
-    if let Some(violation) = check_state(&state).first() {
+    if let Some(violation) = check_consistency(&state).first() {
         return Err(LoadError::InvalidState(violation.to_string()));
     }
     if state.cluster_id().is_none_or(|id| id.to_string() != header.cluster_id) {

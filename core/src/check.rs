@@ -67,6 +67,13 @@ impl fmt::Display for Violation {
 /// Checks the whole state and returns all violations. Examines each row a fixed number of times, with lookups in maps:
 /// O(rows log rows).
 pub fn check_state(state: &State) -> Vec<Violation> {
+    let mut found = check_consistency(state);
+    volumes::check(state, &mut found);
+    found
+}
+
+/// Returns the violations that make a state unusable. A task that has started on the wrong data is no reason to refuse a recovery.
+pub fn check_consistency(state: &State) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut rows = Rows::new(state);
     for task in state.tasks() {
@@ -84,7 +91,6 @@ pub fn check_state(state: &State) -> Vec<Violation> {
     for (node, tasks) in &rows.holders {
         check_node(&rows, *node, tasks, &mut found);
     }
-    volumes::check(state, &mut found);
     check_names(state, &mut found);
     check_revisions(state, &mut found);
     addresses::check(state, &mut found);

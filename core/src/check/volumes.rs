@@ -1,6 +1,6 @@
 //! Checks that tasks start where their data is, and that data has one writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Violation, has_ended};
 use crate::codec::SAFETY_FORMAT;
@@ -26,8 +26,10 @@ pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
             found.extend(problem.map(|problem| Violation::Task { task: task.id, problem }));
         }
         let may_write = task.state >= TaskState::Starting && !state.is_held(task);
-        for mount in volume::exclusive_mounts(spec).filter(|_| may_write) {
-            writers.entry((task.service, node.id, name(mount))).or_default().push(task);
+        // A task may mount the same data at several targets.
+        let written: BTreeSet<String> = volume::exclusive_mounts(spec).filter(|_| may_write).map(name).collect();
+        for name in written {
+            writers.entry((task.service, node.id, name)).or_default().push(task);
         }
     }
     for tasks in writers.into_values().filter(|tasks| tasks.len() > 1) {

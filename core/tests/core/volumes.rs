@@ -29,6 +29,15 @@ fn lose_node(leader: &mut Leader) -> NodeId {
 }
 
 #[test]
+fn a_task_that_mounts_its_volume_twice_is_no_second_writer() {
+    let mut spec = mounting("data", 1);
+    spec.mounts.push(Mount { target: "/again".into(), ..spec.mounts[0].clone() });
+    let leader = crate::transfers::running(spec);
+    assert_eq!(leader.picture(DB), ["1 running w1"]);
+    assert_eq!(goat_core::check::check_state(&leader.state), []);
+}
+
+#[test]
 fn a_slot_waits_for_the_node_with_its_data_while_other_slots_start() {
     let mut leader = Leader::running(3, mounting("data-{{.Task.Slot}}", 3));
     assert_eq!(leader.nodes_of(DB).len(), 3);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use goat_core::check::check_state;
+use goat_core::check::check_consistency;
 use goat_raft_store::{EntryId, Error, Member, OfflineStore, SnapshotSummary};
 use serde::Serialize;
 
@@ -141,7 +141,7 @@ impl Report {
             self.problems
                 .push(format!("the state belongs to cluster {cluster}, but the directory to another one: {REJOIN}"));
         }
-        let violations = check_state(state);
+        let violations = check_consistency(state);
         self.problems.extend(violations.iter().map(|violation| {
             format!("the state is inconsistent: {violation}. Keep a copy of the directory and report this")
         }));

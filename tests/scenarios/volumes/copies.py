@@ -69,6 +69,13 @@ def test_recovered_managers_find_a_move_of_a_service_that_they_do_not_know(clust
     assert rows(cluster) == "new"
 
 
+def test_managers_are_recovered_while_a_service_mounts_its_volume_twice(cluster: Cluster, directory: Path) -> None:
+    cluster.goatctl("service", "update", "db", "--mount-add", "data:/again", "--monitor", "0")
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    recover(cluster, directory / "snapshot")
+    assert rows(cluster) == "old"
+
+
 def test_recovered_managers_find_a_move_back_to_an_earlier_copy(cluster: Cluster, directory: Path) -> None:
     first = cluster.node_of("data")
     move_and_write(cluster)
