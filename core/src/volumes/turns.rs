@@ -37,7 +37,15 @@ pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64
         return None;
     }
     let is_starting = |task: &&Task| start_deadline_ms(state, row, task).is_some_and(|until_ms| now_ms < until_ms);
-    state.tasks_stopped_by(row).into_iter().find(is_starting)
+    let stopped = state.tasks_stopped_by(row);
+    // A backup can wait for the other replicas, too, so that one of them serves.
+    let services: BTreeSet<ServiceId> =
+        stopped.iter().filter(|_| interrupts_for_backup(row)).map(|task| task.service).collect();
+    let replicas = services
+        .into_iter()
+        .flat_map(|id| state.tasks_of_service(id))
+        .filter(|task| task.holds_resources() && !task.is_ready());
+    stopped.into_iter().chain(replicas).find(is_starting)
 }
 
 /// Returns until when a transfer leaves a task to its start (Unix ms); `None` if it has no reason to wait.
@@ -91,10 +99,16 @@ pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> 
 fn is_in_the_way(state: &State, other: &Transfer, row: &Transfer) -> bool {
     let has_tasks = matches!(other.phase, TransferPhase::Stopping | TransferPhase::Copying);
     let shares_node = other.nodes().any(|node| row.nodes().any(|own| own == node));
-    if !has_tasks || !shares_node {
+    // Replicas with a volume each usually have one schedule.
+    let are_backups = interrupts_for_backup(other) && interrupts_for_backup(row);
+    if !has_tasks || !(shares_node || are_backups) {
         return false;
     }
     !services_of(state, other).is_disjoint(&services_of(state, row))
+}
+
+fn interrupts_for_backup(row: &Transfer) -> bool {
+    matches!(&row.work, TransferWork::Backup(settings) if matches!(settings.method, BackupMethod::Stop | BackupMethod::Pause))
 }
 
 fn services_of(state: &State, row: &Transfer) -> BTreeSet<ServiceId> {

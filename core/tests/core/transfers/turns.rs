@@ -28,7 +28,8 @@ fn start_backup(leader: &mut Leader, id: TransferId, volume: &str, method: Backu
         load_command: Vec::new(),
     };
     let work = TransferWork::Backup(Box::new(settings));
-    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![volume.into()], SOURCE, work)));
+    let node = leader.state.only_copy(volume).expect("one copy is in use").node;
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec![volume.into()], node, work)));
 }
 
 /// Returns a cluster in which the first backup is copying to /srv/a, and the second one is prepared.
@@ -85,6 +86,26 @@ fn a_stop_waits_half_a_minute_for_a_task_that_starts_after_a_long_copy() {
     assert_eq!([0, 29_000, 31_000].map(|ms| second_begins_after(&leader, ms)), [false, false, true]);
     let second = leader.state.transfer(SECOND).expect("it has started");
     assert_eq!(awaited(&leader.state, second, leader.now_ms).as_deref(), Some("db.1 to finish its start"));
+}
+
+#[test]
+fn the_backups_of_two_replicas_leave_one_of_them_running() {
+    let mut leader = running(crate::volumes::mounting("data-{{.Task.Slot}}", 1));
+    leader.update(DB, |spec| spec.mode = goat_core::model::Mode::Replicated { replicas: 2 });
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w1", "2 running w2"]);
+    leader.done(crate::files::create("password", 9));
+    leader.advance_clock(120_000);
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
+    start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "/srv/b");
+    let awaited_by_second =
+        |leader: &Leader| awaited(&leader.state, leader.state.transfer(SECOND).expect("it has started"), leader.now_ms);
+    advance_to(&mut leader, TransferPhase::Copying);
+    assert_eq!(awaited_by_second(&leader).as_deref(), Some("the backup of data-1"));
+    report(&mut leader, Ok(()));
+    assert_eq!(awaited_by_second(&leader).as_deref(), Some("db.1 to finish its start"));
+    leader.run_workers();
+    assert_eq!(awaited_by_second(&leader), None);
 }
 
 #[test]
