@@ -199,6 +199,9 @@ pub(super) fn held_step(progress: &ServiceProgress) -> Option<&Slot> {
     progress.slots.iter().find(|slot| slot.is_held_by_load())
 }
 
+/// A part of the reason of a task that waits for a step of `pre_start`.
+const AWAITS_STEP: &str = " has completed";
+
 fn placement_failure(progress: &ServiceProgress, kind: ChangeKind) -> Failure {
     let stuck = progress.count(SlotStatus::Unplaceable);
     let message = format!(
@@ -207,6 +210,12 @@ fn placement_failure(progress: &ServiceProgress, kind: ChangeKind) -> Failure {
         progress.summary(),
         progress.problems(SlotStatus::Unplaceable)
     );
+    if kind == ChangeKind::Scale && message.contains(AWAITS_STEP) {
+        return Failure::new(Exit::CannotBePlaced, message).with_hint(format!(
+            "a step holds up the newest revision; correct it and apply again, or start the earlier revision with `goatctl service rollback {}`",
+            progress.name
+        ));
+    }
     let those = if stuck == 1 { "its task is" } else { "its tasks are" };
     let next = if kind == ChangeKind::Create {
         format!("`goatctl service rm {}` removes the service", progress.name)
