@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::client::{Control, is_connection_lost};
 use crate::command_context::CommandContext;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{Output, format_bytes, local_time, rfc3339};
 
 pub async fn save(context: &CommandContext, path: &Path) -> Result<(), Failure> {
@@ -25,6 +25,12 @@ pub async fn save(context: &CommandContext, path: &Path) -> Result<(), Failure> 
     receive(context.client.stream(SaveSnapshotRequest {}, Control::save_snapshot).await?, &partial).await?;
     let (head, bytes) = check(partial.path())?;
     partial.persist_new(path).map_err(|error| io_failure("make", path, &error))?;
+    // Other errors can mean that this program is older than the managers.
+    if let Err(error @ archive::LoadError::InvalidState(_)) = archive::load(open(path)?.0) {
+        print_stderr(&format!(
+            "warning: a restore would refuse this file, since {error}; keep your earlier snapshots, and report this"
+        ));
+    }
     let SnapshotHeader { services, tasks, nodes, index, .. } = head;
     let content = format!("{services} services, {tasks} tasks, {nodes} nodes as of index {index}");
     let line = format!("saved {}: {content}, {}", path.display(), format_bytes(bytes));
