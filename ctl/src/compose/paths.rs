@@ -9,13 +9,18 @@
 //!
 //! A directory that has become a volume stays one, whatever happens to it in the project.
 
+mod other_volumes;
+mod views;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::{MAX_FILE_BYTES, ServiceSpec};
+use goat_core::model::MAX_FILE_BYTES;
 use goat_proto::v1;
 
+use self::other_volumes::{warn_about_data_elsewhere, warn_about_inner_volumes, warn_about_unused_volume};
+use self::views::{View, below, targets_of, views_of};
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
 use super::ignored::Ignored;
@@ -48,21 +53,6 @@ enum Kind {
 
 /// The kind of each path, with one of its mounts.
 type Kinds<'a> = BTreeMap<PathBuf, (Kind, ProjectPath<'a>)>;
-
-/// A mount of a project's volume that brings no files itself.
-struct View {
-    volume: String,
-    subpath: PathBuf,
-    covered: Covered,
-}
-
-impl View {
-    /// Whether the mount shows this path of its volume, or a part of it.
-    fn shows(&self, path: &Path) -> bool {
-        let is_uncovered = |rest: &Path| rest.ancestors().all(|part| !self.covered.contains_key(part));
-        self.subpath.starts_with(path) || path.strip_prefix(&self.subpath).is_ok_and(is_uncovered)
-    }
-}
 
 /// What the paths of all services have become.
 struct Layout<'a> {
@@ -295,121 +285,6 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     Resolved { directories, sent: seeds.into_sent() }
 }
 
-/// Returns all targets of a service.
-fn targets_of(draft: &PartialService<'_>, kinds: &Kinds<'_>) -> Covered {
-    let is_file = |target: &str| {
-        draft.spec.files.iter().any(|file| file.target == target && !file.is_archive)
-            || draft.paths.iter().any(|one| one.mount.target == target && kinds[&one.path].0 == Kind::File)
-            || draft.spec.mounts.iter().any(|mount| mount.target == target && looks_like_file(mount))
-    };
-    draft.targets().map(|target| (target.into(), !is_file(target))).collect()
-}
-
-fn views_of(drafts: &[PartialService<'_>], kinds: &Kinds<'_>, ignored: &Ignored<'_>) -> Vec<View> {
-    let has_only_directories =
-        |dir: &Path| dir.exists() && !archive::is_empty(dir) && !archive::has_files(dir, Some(ignored));
-    let mut views = Vec::new();
-    for draft in drafts {
-        let targets = targets_of(draft, kinds);
-        for one in &draft.paths {
-            let (volume, subpath) = match &kinds[&one.path].0 {
-                Kind::Copy(volume) if one.mount.read_only => (volume, ""),
-                Kind::Part { volume, subpath, is_data } if !is_data || has_only_directories(&one.path) => {
-                    (volume, subpath.as_str())
-                }
-                _ => continue,
-            };
-            views.push(View {
-                volume: volume.clone(),
-                subpath: subpath.into(),
-                covered: below(&targets, &one.mount.target),
-            });
-        }
-    }
-    views
-}
-
-/// After `stack rm`, no mount shows that a part of a directory had a volume of its own.
-fn warn_about_inner_volumes(
-    outer: &str,
-    one: &ProjectPath<'_>,
-    used: &[(&String, &ProjectPath<'_>)],
-    context: &Context<'_>,
-) {
-    let ProjectPath { field, relative, .. } = one;
-    let target = context.target;
-    let is_mounted = |name: &str| target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == name);
-    if !target.data.contains(outer) || is_mounted(outer) {
-        return;
-    }
-    let own_names = volume_names(relative, context);
-    let starts = if relative == "." { volume_names("", context) } else { own_names.clone().map(|name| name + ".") };
-    let is_inner = |name: &&String| starts.iter().any(|start| name.starts_with(start)) && !own_names.contains(name);
-    for inner in target.data.iter().filter(is_inner).filter(|name| used.iter().all(|(used, _)| used != name)) {
-        field.warn(format!(
-            "does not show the volume {inner}, which may have the data of a directory inside {relative}; if a service with a profile \
-             mounts that directory, select it; otherwise mount the directory itself, or remove the volume"
-        ));
-    }
-}
-
-/// The name of a volume depends on the checkout that has created it, so a restore may have brought the other name.
-fn warn_about_unused_volume(used: &str, one: &ProjectPath<'_>, context: &Context<'_>) {
-    let ProjectPath { field, relative, .. } = one;
-    let names = volume_names(relative, context);
-    if let Some(other) = names.iter().find(|name| *name != used && context.target.data.contains(*name)) {
-        field.warn(format!(
-            "{relative} uses the volume {used}, not {other}; if that has the right data, run `goatctl volume export {other} \
-             FILE.tar` and {}; otherwise remove {other}",
-            import_hint(used, "FILE.tar")
-        ));
-    }
-}
-
-/// Warns if a directory does not get the volume that may have its data. Only running services are compared with their earlier mounts.
-fn warn_about_data_elsewhere(kind: &Kind, one: &ProjectPath<'_>, drafts: &[PartialService<'_>], context: &Context<'_>) {
-    let ProjectPath { field, relative, .. } = one;
-    let target = context.target;
-    let around = Path::new(relative)
-        .ancestors()
-        .filter_map(Path::to_str)
-        .take_while(|dir| !dir.is_empty() || one.path.starts_with(&context.project.dir));
-    let mut names = around.flat_map(|dir| volume_names(if dir.is_empty() { "." } else { dir }, context));
-    let Some(volume) = names.find(|name| target.data.contains(name)) else { return };
-    let writers =
-        target.current.iter().filter(|spec| spec.mounts.iter().any(|it| it.source == volume && !it.read_only));
-    let (selected, others): (Vec<&ServiceSpec>, Vec<&ServiceSpec>) =
-        writers.partition(|spec| drafts.iter().any(|draft| draft.spec.name == spec.name));
-    match (kind, others.first()) {
-        _ if !selected.is_empty() => {}
-        (Kind::Data(own) | Kind::Copy(own), _) if !target.data.contains(own) => field.warn(format!(
-            "{relative} gets the new volume {own}, and what services may have written there stays in {volume}; to bring that, run \
-             `goatctl volume export {volume} DIR`, and import that part of DIR into the new volume"
-        )),
-        (Kind::ReadOnly, Some(writer)) if !is_settings(&one.mount.target) => field.warn(format!(
-            "gets the project's files, not what {} writes into {volume}; if that service has a profile, select it, too",
-            writer.name
-        )),
-        (Kind::ReadOnly, None) if volume_names(relative, context).contains(&volume) && !is_sent_read_only(one, drafts, context) => {
-            field.warn(format!(
-                "gets the project's files, not the data in {volume}; to keep that, mount the volume by its `name`"
-            ));
-        }
-        _ => {}
-    }
-}
-
-/// Only the node knows.
-fn looks_like_file(mount: &v1::Mount) -> bool {
-    mount.source.starts_with('/') && Path::new(&mount.target).extension().is_some_and(|extension| extension != "d")
-}
-
-fn below(targets: &Covered, parent: &str) -> Covered {
-    let inner =
-        targets.iter().filter_map(|(target, is_dir)| Some((target.strip_prefix(parent).ok()?.to_owned(), *is_dir)));
-    inner.filter(|(path, _)| !path.as_os_str().is_empty()).collect()
-}
-
 /// A service that mounts a directory also sees what others write into its subdirectories.
 fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &ProjectPath<'a>)]) {
     for outer in draft.paths.clone() {
@@ -478,7 +353,7 @@ fn add(
     let takes_files = matches!(kind, Kind::Copy(_));
     // What this service covers must still reach the volume if another mount shows it.
     let mut unseen = covered.clone();
-    unseen.retain(|path, _| !views.iter().any(|view| view.volume == *volume && view.shows(path)));
+    unseen.retain(|path, _| !views.iter().any(|view| view.shows(volume, path)));
     let destination = Destination { volume, subpath, takes_files, covered: &unseen, hollow: data_parts(kinds, volume) };
     let seed = seeds.of(one, &destination, spec)?;
     spec.files.extend(seed);
