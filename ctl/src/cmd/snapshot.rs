@@ -27,9 +27,7 @@ pub async fn save(context: &CommandContext, path: &Path) -> Result<(), Failure> 
     partial.persist_new(path).map_err(|error| io_failure("make", path, &error))?;
     // Other errors can mean that this program is older than the managers.
     if let Err(error @ archive::LoadError::InvalidState(_)) = archive::load(open(path)?.0) {
-        print_stderr(&format!(
-            "warning: a restore would refuse this file, since {error}; keep your earlier snapshots, and report this"
-        ));
+        print_stderr(&format!("warning: keep your earlier snapshots, since a restore would refuse this one: {error}"));
     }
     let SnapshotHeader { services, tasks, nodes, index, .. } = head;
     let content = format!("{services} services, {tasks} tasks, {nodes} nodes as of index {index}");
