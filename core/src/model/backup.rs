@@ -132,7 +132,7 @@ pub struct CompletedBackup {
     /// Whether it is a dump by hand, with another command than the stored one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_other_command: bool,
-    /// What its transfer has warned of.
+    /// The warnings of its transfer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub warning: String,
 }

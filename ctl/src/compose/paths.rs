@@ -54,7 +54,7 @@ enum Kind {
 /// The kind of each path, with one of its mounts.
 type Kinds<'a> = BTreeMap<PathBuf, (Kind, ProjectPath<'a>)>;
 
-/// What the paths of all services have become.
+/// The kinds of all services' paths, and their views of volumes.
 struct Layout<'a> {
     kinds: &'a Kinds<'a>,
     views: Vec<View>,
@@ -351,7 +351,7 @@ fn add(
         return Ok(());
     }
     let takes_files = matches!(kind, Kind::Copy(_));
-    // What this service covers must still reach the volume if another mount shows it.
+    // A path that this service covers must still reach the volume if another mount shows it.
     let mut unseen = covered.clone();
     unseen.retain(|path, _| !views.iter().any(|view| view.shows(volume, path)));
     let destination = Destination { volume, subpath, takes_files, covered: &unseen, hollow: data_parts(kinds, volume) };

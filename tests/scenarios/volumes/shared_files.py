@@ -182,7 +182,7 @@ def test_the_journal_of_a_local_database_stays_on_the_laptop(project: Project) -
 
 def test_a_file_can_take_the_place_of_a_directory_that_was_mounted_inside_a_volume(project: Project) -> None:
     project.define(web=service("./src:/app", "./env:/app/env:ro"))
-    project.apply()
+    project.apply("--force")
     project.write("env", "A=1")
     project.apply("--force")
     assert project.inside("web", "cat /app/env") == "A=1"

@@ -129,7 +129,9 @@ async fn start(
     if request.force && request.load_command.is_empty() {
         let replaced = target_of(&request);
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
-        set_aside::newer_copy_warnings(volumes, replaced).iter().for_each(|text| print_stderr(text));
+        if volumes.iter().any(|copy| copy.name == *replaced && is_lost(copy)) {
+            set_aside::newer_copy_warnings(volumes, replaced).iter().for_each(|text| print_stderr(text));
+        }
         set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
     check_no_node_has(&context.client, &request, volumes).await?;

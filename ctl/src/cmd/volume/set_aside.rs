@@ -4,7 +4,6 @@
 use goat_core::model::{Mode, ServiceSpec};
 use goat_proto::v1::{FindVolumesRequest, Node, Volume};
 
-use super::transfer::is_lost;
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::confirmation;
 use crate::exit::{Failure, print_stderr};
@@ -25,7 +24,6 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
 
 /// Names the earlier copies that may have more of a lost volume's data than the backup which takes its place.
 pub(super) fn newer_copy_warnings(volumes: &[Volume], name: &str) -> Vec<String> {
-    let copies = || volumes.iter().filter(|copy| copy.name == name);
     let may_be_newer = |copy: &&Volume| {
         copy.is_spare && !copy.is_older_than_backup && !copy.is_made_for_reader && copy.node_state == "ready"
     };
@@ -35,7 +33,7 @@ pub(super) fn newer_copy_warnings(volumes: &[Volume], name: &str) -> Vec<String>
              {name}-{node}.tar --node {node}` saves it"
         )
     };
-    if copies().any(is_lost) { copies().filter(may_be_newer).map(warning).collect() } else { Vec::new() }
+    volumes.iter().filter(|copy| copy.name == name).filter(may_be_newer).map(warning).collect()
 }
 
 /// Asks on a terminal before a copy is replaced. The refusal says how to save it.
@@ -153,9 +151,8 @@ mod tests {
             is_older_than_backup: node == "b",
             ..Volume::default()
         };
-        let warnings = |state| newer_copy_warnings(&[copy("a", "ready"), copy("b", "ready"), copy("c", state)], "data");
-        assert!(matches!(&warnings("down")[..], [only] if only.contains("data-a.tar --node a")));
-        assert_eq!(warnings("ready"), [""; 0]);
+        let warnings = newer_copy_warnings(&[copy("a", "ready"), copy("b", "ready"), copy("c", "down")], "data");
+        assert!(matches!(&warnings[..], [only] if only.contains("data-a.tar --node a")), "{warnings:?}");
     }
 
     #[test]
