@@ -187,9 +187,16 @@ fn classify_inner(
 /// Whether a service can write a directory through its mount of an outer one.
 fn has_outer_writer(dir: &Path, drafts: &[PartialService<'_>]) -> bool {
     drafts.iter().any(|draft| {
-        let writers = draft.paths.iter().filter(|outer| is_writer(outer));
-        writers.filter_map(|outer| target_inside(outer, dir)).any(|target| draft.targets().all(|used| used != target))
+        let shows =
+            |outer: &ProjectPath<'_>| target_inside(outer, dir).is_some_and(|it| !is_covered(draft, outer, &it));
+        draft.paths.iter().any(|outer| is_writer(outer) && shows(outer))
     })
+}
+
+/// Whether another mount of a service hides what one of its directories has at a path of the container.
+fn is_covered(draft: &PartialService<'_>, outer: &ProjectPath<'_>, target: &str) -> bool {
+    let mut inner_targets = draft.targets().filter(|used| is_inside(Path::new(used), Path::new(&outer.mount.target)));
+    inner_targets.any(|used| Path::new(target).starts_with(used))
 }
 
 /// Returns the path in the container at which a mount shows an inner directory.
@@ -271,7 +278,7 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     volumes.iter().for_each(|(name, one)| warn_about_unused_volume(name, one, context));
     kinds.values().for_each(|(kind, one)| warn_about_data_elsewhere(kind, one, drafts, context));
     volumes.iter().for_each(|(name, one)| warn_about_inner_volumes(name, one, &volumes, context));
-    drafts.iter_mut().for_each(|draft| add_inner_volumes(draft, &volumes));
+    drafts.iter_mut().for_each(|draft| add_inner_volumes(draft, &volumes, context));
     let layout = Layout { views: views_of(drafts, &kinds, &ignored), kinds: &kinds };
     for draft in drafts {
         let targets = targets_of(draft, &kinds);
@@ -285,18 +292,28 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     Resolved { directories, sent: seeds.into_sent() }
 }
 
-/// A service that mounts a directory also sees what others write into its subdirectories.
-fn add_inner_volumes<'a>(draft: &mut PartialService<'a>, volumes: &[(&String, &ProjectPath<'a>)]) {
-    for outer in draft.paths.clone() {
-        for (_, inner) in volumes {
-            let Some(target) = target_inside(&outer, &inner.path) else { continue };
-            if draft.targets().all(|used| used != target) {
-                draft
-                    .paths
-                    .push(ProjectPath { mount: v1::Mount { target, ..outer.mount.clone() }, ..(*inner).clone() });
+/// A service that mounts a directory also sees what others write into its subdirectories, unless it covers those.
+fn add_inner_volumes<'a>(
+    draft: &mut PartialService<'a>,
+    volumes: &[(&String, &ProjectPath<'a>)],
+    context: &Context<'_>,
+) {
+    let running = context.target.current.iter().find(|spec| spec.name == draft.spec.name);
+    let mut added: Vec<ProjectPath<'a>> = Vec::new();
+    for outer in &draft.paths {
+        for (volume, inner) in volumes {
+            let Some(target) = target_inside(outer, &inner.path) else { continue };
+            // An earlier release has mounted covered ones, too, and a program may have come to rely on that.
+            let is_kept =
+                running.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == **volume && it.target == target);
+            let is_free =
+                draft.targets().all(|used| used != target) && added.iter().all(|it| it.mount.target != target);
+            if is_free && (is_kept || !is_covered(draft, outer, &target)) {
+                added.push(ProjectPath { mount: v1::Mount { target, ..outer.mount.clone() }, ..(*inner).clone() });
             }
         }
     }
+    draft.paths.extend(added);
 }
 
 fn add(

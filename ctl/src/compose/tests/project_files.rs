@@ -290,6 +290,13 @@ fn what_a_writer_covers_is_sent_if_another_mount_shows_it() {
 }
 
 #[test]
+fn a_service_does_not_get_the_data_that_it_covers() {
+    let mounts = |app: &str| mounted(&[("app/main", b"a")], &[app, "./data/pg:/pg"], &[]).remove(0);
+    assert!(mounts("'.:/app'").contains("s__data.data.pg:/app/data/pg"));
+    assert!(!mounts("'.:/app', /app/data").contains("s__data.data.pg"));
+}
+
+#[test]
 fn an_inner_directory_keeps_its_empty_directories() {
     let files: [(&str, &[u8]); 3] =
         [("app/main", b"a"), ("app/tmp/views/.gitignore", b"*"), ("app/tmp/views/local", b"b")];
