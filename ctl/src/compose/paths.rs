@@ -19,7 +19,10 @@ use std::path::{Path, PathBuf};
 use goat_core::model::MAX_FILE_BYTES;
 use goat_proto::v1;
 
-use self::other_volumes::{warn_about_data_elsewhere, warn_about_inner_volumes, warn_about_unused_volume};
+use self::other_volumes::{
+    warn_about_data_elsewhere, warn_about_hidden_part, warn_about_inner_volumes, warn_about_later_files,
+    warn_about_unused_volume,
+};
 use self::views::{View, below, targets_of, views_of};
 use super::archive::{self, Access, Covered, Selection};
 use super::field::Field;
@@ -130,18 +133,20 @@ fn classify_inner(
         return None;
     }
     let is_whole_project = context.project.dir.starts_with(&outer.path);
-    let is_mounted = |name: &String| target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *name);
+    // The files of an inner volume come with the mount of an outer writer.
+    let has_content = path.exists() && !archive::is_empty(path);
+    let is_only_read = !is_written && has_content && !has_outer_writer(path, drafts);
     if target.data.contains(&data) {
-        // A file without the outer mount may have created it by mistake.
-        if has_outer_volume && target.has_subpaths && !is_whole_project && !(is_mounted(&data) && is_mounted(volume)) {
-            field.warn(format!(
-                "has the volume {data}, which hides {subpath} of {volume}; if its data is missing, look into `goatctl volume export {volume} DIR`"
-            ));
+        if !is_written && !has_files && !is_only_read {
+            warn_about_later_files(uses[0], &data);
         }
-        return Some(Kind::Data(data));
+        if !is_whole_project {
+            warn_about_hidden_part(field, &data, (volume, subpath), context);
+        }
+        return (!is_only_read).then_some(Kind::Data(data));
     }
     if target.data.contains(&copy) {
-        return Some(Kind::Copy(copy));
+        return (!is_only_read).then_some(Kind::Copy(copy));
     }
 
     // Settings are needed at the first start, and a change of them replaces the task.
@@ -151,7 +156,7 @@ fn classify_inner(
 
     // A service that writes sent files needs a volume into which they are merged. But a stack that was removed has left its data
     // in the outer volume, or the inner one would exist.
-    let is_left = has_outer_volume && !is_mounted(volume);
+    let is_left = has_outer_volume && !is_mounted(volume, context);
     if has_files && is_written && matches!(outer_kind, Kind::Copy(_)) && !is_left {
         return None;
     }
@@ -175,10 +180,8 @@ fn classify_inner(
     if !is_whole_project {
         warn_about_own_volume(field, &outer.relative, has_outer_volume.then_some(volume.as_str()));
     }
-    // The files of such a volume come with the mount of an outer writer.
-    let has_content = path.exists() && !archive::is_empty(path);
     match () {
-        () if is_written || (has_content && !has_outer_writer(path, drafts)) => None,
+        () if is_written || is_only_read => None,
         () if has_content => Some(Kind::Copy(copy)),
         () => Some(Kind::Data(data)),
     }
@@ -241,6 +244,10 @@ fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignore
         kinds.insert((*path).clone(), (kind, own[0].clone()));
     }
     kinds
+}
+
+fn is_mounted(volume: &str, context: &Context<'_>) -> bool {
+    context.target.current.iter().flat_map(|spec| &spec.mounts).any(|mount| mount.source == volume)
 }
 
 fn is_inside(inner: &Path, outer: &Path) -> bool {

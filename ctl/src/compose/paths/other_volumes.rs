@@ -4,11 +4,12 @@ use std::path::Path;
 
 use goat_core::model::ServiceSpec;
 
-use super::{Kind, is_sent_read_only, is_settings, volume_names};
-use crate::compose::Context;
+use super::{Kind, is_mounted, is_sent_read_only, is_settings, volume_names};
+use crate::compose::field::Field;
 use crate::compose::seeds::import_hint;
 use crate::compose::service::PartialService;
 use crate::compose::volumes::ProjectPath;
+use crate::compose::{Context, archive};
 
 /// After `stack rm`, no mount shows that a part of a directory had a volume of its own.
 pub(super) fn warn_about_inner_volumes(
@@ -19,8 +20,7 @@ pub(super) fn warn_about_inner_volumes(
 ) {
     let ProjectPath { field, relative, .. } = one;
     let target = context.target;
-    let is_mounted = |name: &str| target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == name);
-    if !target.data.contains(outer) || is_mounted(outer) {
+    if !target.data.contains(outer) || is_mounted(outer, context) {
         return;
     }
     let own_names = volume_names(relative, context);
@@ -82,5 +82,31 @@ pub(super) fn warn_about_data_elsewhere(
             ));
         }
         _ => {}
+    }
+}
+
+/// A file without the outer mount may have created the volume of an inner directory by mistake.
+pub(super) fn warn_about_hidden_part(
+    field: &Field<'_>,
+    own: &str,
+    (outer, subpath): (&str, &str),
+    context: &Context<'_>,
+) {
+    let target = context.target;
+    if target.data.contains(outer) && target.has_subpaths && !(is_mounted(own, context) && is_mounted(outer, context)) {
+        field.warn(format!(
+            "has the volume {own}, which hides {subpath} of {outer}; if its data is missing, look into `goatctl volume export {outer} DIR`"
+        ));
+    }
+}
+
+/// Ignored files in a directory that services only read are more likely the result of a build than left by a local run.
+pub(super) fn warn_about_later_files(one: &ProjectPath<'_>, volume: &str) {
+    let ProjectPath { field, path, relative, .. } = one;
+    if archive::has_files(path, None) {
+        field.warn(format!(
+            "the files in {relative} are not sent, since it had none when its volume was created; to bring them, use {}",
+            import_hint(volume, relative)
+        ));
     }
 }

@@ -326,3 +326,23 @@ fn a_removed_stack_is_warned_of_the_volumes_that_it_no_longer_mounts() {
     let (_, warnings) = applied_after("a: {volumes: ['./www:/www']}", &[], "a: {volumes: ['./www:/www:ro']}");
     assert!(warnings.contains("not the data in s__copy.www;"), "{warnings}");
 }
+
+#[test]
+fn an_inner_volume_that_nobody_can_write_any_more_becomes_sent_files() {
+    let files: [(&str, &[u8]); 1] = [("public/index", b"a")];
+    for volume in ["s__copy.public", "s__data.public"] {
+        let mounts = mounted(&files, &["'.:/app', ./public:/app/public:ro", "./public:/pub:ro"], &[volume]);
+        assert_eq!(mounts[1], "archive /pub", "{volume}");
+    }
+}
+
+#[test]
+fn a_reader_is_told_that_a_later_build_is_not_sent() {
+    let dir = project_with(&[(".gitignore", b"dist/"), ("dist/index", b"a")]);
+    assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
+    let text =
+        "name: s\nservices: {w: {image: 'a:1', volumes: ['.:/app']}, r: {image: 'a:1', volumes: ['./dist:/www:ro']}}";
+    let target = Target { data: ["s__data.dist".to_owned()].into(), ..Target::default() };
+    let warnings = load_in(dir.path(), text, target).expect("it is valid").1.concat();
+    assert!(warnings.contains("`goatctl volume import s__data.dist dist`"), "{warnings}");
+}
