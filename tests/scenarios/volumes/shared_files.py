@@ -196,3 +196,18 @@ def test_a_read_only_mount_over_its_own_directory_has_the_files_and_their_change
         project.write("src/config/settings", content)
         project.apply()
         assert project.inside("web", "cat /app/config/settings") == content
+
+
+def test_a_mounted_file_can_move_into_a_directory_of_its_name_and_back(project: Project) -> None:
+    project.write("settings", "rows")
+    for target in ["/app/config", "/app/config/main", "/app/config"]:
+        project.define(web=service("./src:/app", f"./settings:{target}:ro"))
+        project.apply()
+        assert project.inside("web", f"cat {target}") == "rows"
+
+
+def test_a_reader_can_mount_a_file_that_its_volume_lacks(project: Project) -> None:
+    project.write("env", "A=1")
+    project.define(web=WRITER, front=service("./src:/app:ro", "./env:/app/env:ro"))
+    project.apply()
+    assert project.inside("front", "cat /app/env /app/code") == "A=1first"

@@ -260,7 +260,7 @@ impl Runtime for DockerRuntime {
         subpaths::prepare(self, request).await?;
         volume_records::record_use(self, request).await?;
         seeds::fill(self, request).await?;
-        container::stale_points::remove(self, request).await
+        container::inner_points::prepare(self, request).await
     }
 
     async fn finish(&self, meta: &TaskMeta, state: TaskState) -> Result<(), Error> {
