@@ -122,8 +122,7 @@ fn classify_inner(
     let warn_unshared =
         |remedy: &str| field.warn(format!("does not show what services write into {}; {remedy}", outer.relative));
 
-    // The mounts of the running stack stay as they are.
-    if target.current.iter().flat_map(|spec| &spec.mounts).any(|it| it.source == *volume && it.subpath == subpath) {
+    if is_mounted_as_part(volume, subpath, drafts, context) {
         return Some(part);
     }
     if !is_written && uses.iter().any(|one| is_sent_read_only(one, drafts, context)) {
@@ -244,6 +243,14 @@ fn classify_all<'a>(drafts: &[PartialService<'a>], context: &Context<'_>, ignore
         kinds.insert((*path).clone(), (kind, own[0].clone()));
     }
     kinds
+}
+
+/// The mounts of the running stack stay as they are, and a subpath that the file names is the same directory.
+fn is_mounted_as_part(volume: &str, subpath: &str, drafts: &[PartialService<'_>], context: &Context<'_>) -> bool {
+    let mut running = context.target.current.iter().flat_map(|spec| &spec.mounts);
+    let mut named = drafts.iter().flat_map(|draft| &draft.spec.mounts);
+    running.any(|it| it.source == volume && it.subpath == subpath)
+        || named.any(|it| it.source == volume && it.subpath == subpath)
 }
 
 fn is_mounted(volume: &str, context: &Context<'_>) -> bool {

@@ -346,3 +346,17 @@ fn a_reader_is_told_that_a_later_build_is_not_sent() {
     let warnings = load_in(dir.path(), text, target).expect("it is valid").1.concat();
     assert!(warnings.contains("`goatctl volume import s__data.dist dist`"), "{warnings}");
 }
+
+#[test]
+fn an_inner_directory_follows_the_subpath_that_a_hint_has_advised() {
+    let dir = project_with(&[("html/theme/style", b"a")]);
+    let kept = "{type: volume, source: kept, target: /html/theme, volume: {subpath: theme}}";
+    let text = format!(
+        "name: s\nvolumes: {{kept: {{name: s__copy.html}}}}\nservices: {{sass: {{image: 'a:1', volumes: ['./html/theme:/theme']}}, \
+         web: {{image: 'a:1', volumes: ['./html:/html', {kept}]}}}}"
+    );
+    let (stack, _) =
+        load_in(dir.path(), &text, Target { has_subpaths: true, ..Target::default() }).expect("it is valid");
+    let mounts = Vec::from_iter(stack.services[0].spec.mounts.iter().map(|it| (&*it.source, &*it.subpath)));
+    assert_eq!(mounts, [("s__copy.html", "theme")]);
+}
