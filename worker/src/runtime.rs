@@ -36,6 +36,9 @@ use crate::task::{Exit, StartRequest, TaskMeta};
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};
 pub use volume_data::{LocalVolume, VolumeData, VolumeUser};
 
+/// In the name of each volume into which `apply` sends files.
+pub(crate) const COPY_INFIX: &str = "__copy.";
+
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

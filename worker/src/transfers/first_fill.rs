@@ -7,9 +7,6 @@ use std::path::Path;
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 
-/// In the name of each volume into which `apply` sends files.
-pub(super) const COPY_INFIX: &str = "__copy.";
-
 pub(super) fn has_list(dir: &Path) -> bool {
     dir.join(SENT_FILES_LIST).symlink_metadata().is_ok()
 }

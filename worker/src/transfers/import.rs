@@ -12,10 +12,11 @@ use goat_tree_copy::Tree;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::first_fill::{COPY_INFIX, has_list, mark_as_filled};
+use super::first_fill::{has_list, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
 use super::{file_search, inner_mounts, subpaths, tar};
+use crate::runtime::COPY_INFIX;
 
 /// Time within which the client must begin, and send each further part.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);

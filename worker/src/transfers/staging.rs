@@ -23,11 +23,11 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use super::first_fill::{COPY_INFIX, mark_as_filled};
+use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
 use super::{file_search, host_names, image_volumes};
 use crate::persistence::durable;
-use crate::runtime::{LocalVolume, mount_points, stores};
+use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
 /// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
 const RESERVE_BYTES: u64 = 256 << 20;

@@ -13,7 +13,7 @@ use tracing::{debug, info};
 
 use super::volume_access::is_inside;
 use crate::runtime::docker::{DockerRuntime, mounted_paths, volumes};
-use crate::runtime::{Error, VolumeData};
+use crate::runtime::{COPY_INFIX, Error, VolumeData};
 use crate::task::{StartRequest, files};
 
 /// The depth of a directory that can have been made for one mount point.
@@ -35,7 +35,7 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
         let Some(dir) = runtime.find_volume(&volume).await?.and_then(|found| found.dir) else { continue };
         if is_read_only {
             // Only the volume of a project's directory stands for files that Compose would have had.
-            if volume.contains("__copy.")
+            if volume.contains(COPY_INFIX)
                 && let Err(error) = create(&dir, &path, is_dir)
             {
                 debug!(volume, ?path, %error, "no mount point was created");
