@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use super::commands::{candidates, writes};
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
 use crate::model::volume::may_be_named;
-use crate::model::{Cause, NodeState, ServiceId, Task};
+use crate::model::{Cause, NodeState, ServiceId, ServiceSpec, Task};
 use crate::state::State;
 
 /// Time from its start for which a backup with a pause waits for updates.
@@ -25,7 +26,11 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     // Only a command needs a running task. A stop has the bounded wait of `starting_task`.
     command_service(row)?;
     // The transfer before it has ended, and its successors are still starting.
-    let mut tasks = state.tasks_mounting(&row.volumes);
+    let names = candidates(state, row);
+    // The command may be the client of a server in another task.
+    let is_needed = |spec: &ServiceSpec| names.contains(spec.name.as_str()) || writes(spec, &row.volumes[0]);
+    let mut tasks =
+        state.tasks_mounting(&row.volumes).filter(|task| state.spec_of(task).is_some_and(|it| is_needed(it)));
     let starting = tasks.find(|task| task.cause == Cause::Transfer && task.is_wanted() && !task.is_ready())?;
     Some(format!("{}.{} to start", state.spec_of(starting)?.name, starting.slot))
 }

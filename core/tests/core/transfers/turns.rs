@@ -1,8 +1,8 @@
 //! Transfers that need the same tasks as an update, or the same tasks or store as another transfer.
 
-use goat_core::model::TransferId;
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
+use goat_core::model::{TaskState, TransferId};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, awaited, plan_report, plan_report_at, plan_timed, transfers_of};
@@ -196,5 +196,22 @@ fn a_long_update_delays_a_pause_by_half_an_hour_at_most() {
     let change = timed(&leader).expect("the wait is over");
     leader.done(Action::ChangeTransfers(change));
     assert_eq!(timed(&leader), None);
+    assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
+}
+
+#[test]
+fn a_dump_does_not_wait_for_a_reader_that_is_still_starting() {
+    let mut leader = running(with_logs());
+    let mut spec = with_logs();
+    spec.name = "reader".into();
+    spec.mounts.iter_mut().for_each(|mount| mount.read_only = true);
+    let reader = leader.start(2, spec);
+    leader.done(crate::files::create("password", 9));
+    start_backup(&mut leader, TRANSFER, "data", BackupMethod::Stop, "/srv/a");
+    start_backup(&mut leader, SECOND, "logs", dump(), "/srv/b");
+    advance_to(&mut leader, TransferPhase::Copying);
+    report(&mut leader, Ok(()));
+    leader.report(leader.newest(DB, 1).id, TaskState::Running);
+    assert!(!leader.newest(reader, 1).is_ready());
     assert!(matches!(next_step_of_second(&leader), Some(TransferChange::Complete { .. })));
 }
