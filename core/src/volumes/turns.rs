@@ -15,6 +15,8 @@ use crate::state::State;
 pub(super) const UPDATE_WAIT_MS: u64 = 1_800_000;
 /// Time that a task gets to become ready before a transfer stops it.
 const START_WAIT_MS: u64 = 30_000;
+/// Time that a replica gets to become ready before a backup interrupts another one.
+const REPLICA_WAIT_MS: u64 = 600_000;
 /// Time that a running task without a health check gets to install its signal handlers.
 const HANDLER_WAIT_MS: u64 = 3_000;
 
@@ -36,27 +38,37 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
 }
 
 /// Returns a task that a transfer would stop while it is still starting. PID 1 loses a signal for which it has no handler yet, so the program
-/// would serve for its grace period, and then be killed.
+/// would serve for its grace period, and then be killed. A backup also waits for the other replicas, so that they serve meanwhile.
 pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
-    if row.phase != TransferPhase::Preparing || !row.work.stops_tasks() {
+    if row.phase != TransferPhase::Preparing || !(row.work.stops_tasks() || interrupts_for_backup(row)) {
         return None;
     }
-    let is_starting = |task: &&Task| start_deadline_ms(state, row, task).is_some_and(|until_ms| now_ms < until_ms);
-    let stopped = state.tasks_stopped_by(row);
-    // A backup can wait for the other replicas, too, so that one of them serves.
-    let services: BTreeSet<ServiceId> =
-        stopped.iter().filter(|_| interrupts_for_backup(row)).map(|task| task.service).collect();
-    let replicas = services
-        .into_iter()
-        .flat_map(|id| state.tasks_of_service(id))
-        .filter(|task| task.holds_resources() && !task.is_ready());
-    stopped.into_iter().chain(replicas).find(is_starting)
+    let is_starting =
+        |task: &Task, wait_ms| start_deadline_ms(state, row, task, wait_ms).is_some_and(|until_ms| now_ms < until_ms);
+    let affected = state.tasks_stopped_by(row);
+    let mut stopped = affected.iter().copied().filter(|task| row.work.stops_tasks() && !state.is_held(task));
+    let replicas = if interrupts_for_backup(row) { unready_replicas(state, &affected) } else { Vec::new() };
+    stopped
+        .find(|task| is_starting(task, START_WAIT_MS))
+        .or_else(|| replicas.into_iter().find(|task| is_starting(task, REPLICA_WAIT_MS)))
+}
+
+/// Returns the tasks of those other slots of the same services in which no task is ready.
+fn unready_replicas<'a>(state: &'a State, affected: &[&Task]) -> Vec<&'a Task> {
+    let slots: BTreeSet<(ServiceId, u32)> = affected.iter().map(|task| (task.service, task.slot)).collect();
+    let services: BTreeSet<ServiceId> = slots.iter().map(|(service, _)| *service).collect();
+    let is_unready = |task: &&Task| {
+        task.holds_resources()
+            && !slots.contains(&(task.service, task.slot))
+            && !state.tasks_of_slot(task.service, task.slot).any(Task::is_ready)
+    };
+    services.into_iter().flat_map(|id| state.tasks_of_service(id)).filter(is_unready).collect()
 }
 
 /// Returns until when a transfer leaves a task to its start (Unix ms); `None` if it has no reason to wait.
-fn start_deadline_ms(state: &State, row: &Transfer, task: &Task) -> Option<u64> {
+fn start_deadline_ms(state: &State, row: &Transfer, task: &Task, wait_ms: u64) -> Option<u64> {
     let spec = state.spec_of(task)?;
-    if !task.is_wanted() || state.is_held(task) || state.node(task.node?)?.state != NodeState::Ready {
+    if !task.is_wanted() || state.node(task.node?)?.state != NodeState::Ready {
         return None;
     }
     // A crash loop always has a new task, so only a first restart from before the transfer counts.
@@ -75,7 +87,7 @@ fn start_deadline_ms(state: &State, row: &Transfer, task: &Task) -> Option<u64> 
             && services_of(state, other).contains(&task.service)
     };
     let releases_ms = state.transfers().filter(has_held_task).map(|other| other.phase_since_ms);
-    Some(releases_ms.fold(task.created_at_ms, u64::max) + START_WAIT_MS)
+    Some(releases_ms.fold(task.created_at_ms, u64::max) + wait_ms)
 }
 
 /// Returns the update or the restart that a pause waits for, as text. A frozen task cannot fail, so it would pass its monitor time.

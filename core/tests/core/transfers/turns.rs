@@ -88,14 +88,50 @@ fn a_stop_waits_half_a_minute_for_a_task_that_starts_after_a_long_copy() {
     assert_eq!(awaited(&leader.state, second, leader.now_ms).as_deref(), Some("db.1 to finish its start"));
 }
 
-#[test]
-fn the_backups_of_two_replicas_leave_one_of_them_running() {
+/// Returns a cluster with a replica and its volume on each of two nodes.
+fn with_two_replicas() -> Leader {
     let mut leader = running(crate::volumes::mounting("data-{{.Task.Slot}}", 1));
     leader.update(DB, |spec| spec.mode = goat_core::model::Mode::Replicated { replicas: 2 });
     leader.run_workers();
     assert_eq!(leader.picture(DB), ["1 running w1", "2 running w2"]);
     leader.done(crate::files::create("password", 9));
     leader.advance_clock(120_000);
+    leader
+}
+
+fn second_waits_after(leader: &Leader, ms: u64) -> bool {
+    awaited(&leader.state, leader.state.transfer(SECOND).expect("it has started"), leader.now_ms + ms).is_some()
+}
+
+#[test]
+fn a_backup_waits_ten_minutes_for_a_replica_that_starts_slowly() {
+    for method in [BackupMethod::Stop, BackupMethod::Pause] {
+        let mut leader = with_two_replicas();
+        start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
+        start_backup(&mut leader, SECOND, "data-2", method, "/srv/b");
+        advance_to(&mut leader, TransferPhase::Copying);
+        leader.advance_clock(3_600_000);
+        report(&mut leader, Ok(()));
+        assert_eq!([31_000, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
+    }
+}
+
+#[test]
+fn a_backup_waits_while_an_update_stops_the_other_replica() {
+    let mut leader = with_two_replicas();
+    let old = [1, 2].map(|slot| leader.newest(DB, slot).id);
+    leader.update(DB, |spec| spec.image = "app:2".into());
+    leader.prepare_successors();
+    leader.settle();
+    let serves = old.map(|id| leader.state.task(id).is_some_and(|task| task.is_ready()));
+    assert_ne!(serves[0], serves[1]);
+    start_backup(&mut leader, SECOND, if serves[0] { "data-1" } else { "data-2" }, BackupMethod::Stop, "/srv/b");
+    assert!(second_waits_after(&leader, 0));
+}
+
+#[test]
+fn the_backups_of_two_replicas_leave_one_of_them_running() {
+    let mut leader = with_two_replicas();
     start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
     start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "/srv/b");
     let awaited_by_second =
