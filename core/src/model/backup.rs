@@ -77,7 +77,7 @@ pub struct VolumeBackups {
     pub scheduled_until_ms: u64,
     /// The newest backup in the store of `settings`.
     pub last: Option<CompletedBackup>,
-    /// The failure of the newest attempt.
+    /// The failure of the newest attempt. That of the stored method stays until this method succeeds.
     pub failure: Option<BackupFailure>,
     /// The life that was saved to that store last, or restored from it. See [`VolumeBackups::saved_life`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,6 +141,9 @@ pub struct CompletedBackup {
 pub struct BackupFailure {
     pub at_ms: u64,
     pub error: String,
+    /// Whether it is that of a backup by hand, with another method than the schedule or the stack has.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_other_method: bool,
 }
 
 impl BackupStore {

@@ -86,6 +86,7 @@ impl Versioned for VolumeBackups {
             || !self.incomplete.is_empty()
             || self.saved_copy.is_some()
             || self.former_store.is_some()
+            || self.failure.as_ref().is_some_and(|failure| failure.has_other_method)
             || self.last.as_ref().is_some_and(has_results)
         {
             LIVES_FORMAT

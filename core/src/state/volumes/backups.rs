@@ -179,6 +179,11 @@ fn is_other_dump(state: &State, row: &VolumeBackups, settings: &BackupSettings) 
     state.format() >= LIVES_FORMAT && row.settings.keeps_other_dump(&settings.method)
 }
 
+/// Whether a backup by hand has another method than the schedule or stack, and so does not show that theirs works.
+fn has_other_method(state: &State, row: &VolumeBackups, settings: &BackupSettings) -> bool {
+    state.format() >= LIVES_FORMAT && row.settings.are_lasting() && row.settings.method != settings.method
+}
+
 /// Records a backup. Its settings have worked, so they become those of a volume without a schedule.
 /// Returns [`Transfer::earlier_backups`].
 pub(super) fn record_success(
@@ -200,7 +205,10 @@ pub(super) fn record_success(
     // The schedule and a restore still use the stored secrets, which this backup has not tried.
     let has_other_secrets = has_lives && before.settings.store.secrets().ne(settings.store.secrets());
     if !has_other_secrets && !is_other {
-        row.failure = None;
+        let is_stored_method = !has_other_method(apply.state, &before, settings);
+        // A refusal since an empty start ends with any backup of the new life.
+        row.failure
+            .take_if(|it| is_stored_method || it.has_other_method || it.error.contains(&empty_start_text(volume)));
     }
     if has_lives && let BackupMethod::Dump { service, .. } = &settings.method {
         // Next to a schedule of files, the dumps by hand are the only ones.
@@ -307,8 +315,11 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
 
 pub(in crate::state) fn record_failure(apply: &mut Apply<'_>, volume: &str, settings: &BackupSettings, error: &str) {
     if let Some(row) = row_of_store(apply, volume, settings).filter(|row| !is_other_dump(apply.state, row, settings)) {
-        let failure = Some(BackupFailure { at_ms: apply.now_ms, error: error.to_owned() });
-        put(apply, VolumeBackups { failure, ..row });
+        let has_other_method = has_other_method(apply.state, &row, settings);
+        if !has_other_method || row.failure.as_ref().is_none_or(|earlier| earlier.has_other_method) {
+            let failure = Some(BackupFailure { at_ms: apply.now_ms, error: error.to_owned(), has_other_method });
+            put(apply, VolumeBackups { failure, ..row });
+        }
     }
     notices::notify(apply, NoticeKind::BackupFailed, volume, format!("the backup of {volume} has failed: {error}"));
 }

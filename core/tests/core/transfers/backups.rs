@@ -381,3 +381,27 @@ fn without_a_regular_backup_the_newest_dump_by_hand_is_the_last() {
         assert_eq!(last.map(|last| last.size_bytes), Some(bytes));
     }
 }
+
+fn failure(leader: &Leader) -> Option<&str> {
+    Some(&leader.state.backups_of("data")?.failure.as_ref()?.error)
+}
+
+#[test]
+fn only_the_method_of_a_schedule_ends_its_failure() {
+    let dump = BackupMethod::Dump { command: vec!["dump".into()], service: String::new() };
+    let mut leader = with_schedule(dump.clone());
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Err("no such role".into()));
+    let attempts = [
+        (BackupMethod::Pause, Ok(()), Some("no such role")),
+        (BackupMethod::Pause, Err("locked".into()), Some("no such role")),
+        (dump, Ok(()), None),
+        (BackupMethod::Pause, Err("locked".into()), Some("locked")),
+        (BackupMethod::Pause, Ok(()), None),
+    ];
+    for (bytes, (method, result, left)) in (10..).zip(attempts) {
+        let id = send(&mut leader, method, bytes);
+        finish(&mut leader, id, TransferProgress::default(), result);
+        assert_eq!(failure(&leader), left, "backup {bytes}");
+    }
+}
