@@ -220,7 +220,8 @@ impl Transfers {
             }
             for id in wanted.into_keys() {
                 handles.entry(id).or_insert_with(|| {
-                    let (job, handle) = abortable(self.follow(Job::new(id, machine, self.reports.clone())));
+                    let (job, handle) =
+                        abortable(self.follow(Job::new(id, machine, self.orders.subscribe(), self.reports.clone())));
                     jobs.push(async move { (id, job.await) });
                     handle
                 });
@@ -288,9 +289,7 @@ impl Transfers {
         let mut backoff = RETRY;
         let mut stall: Option<Stall> = None;
         loop {
-            let order =
-                self.orders.borrow().as_ref().and_then(|orders| orders.get(&job.id)).cloned().unwrap_or_default();
-            let error = match self.attempt(job, &order, phase, receiver).await {
+            let error = match self.attempt(job, &job.order(), phase, receiver).await {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };

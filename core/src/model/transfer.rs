@@ -132,6 +132,9 @@ pub struct Transfer {
     /// Whether no copy of the volume was in use at the start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub creates_volume: bool,
+    /// Of a backup: whether a user has changed or removed the volume's settings since its start. Its own are then not stored.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_outdated_settings: bool,
     /// Of a backup in its last phase: the row from before it, which returns if the store has lost the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_backups: Option<Box<VolumeBackups>>,

@@ -112,6 +112,7 @@ impl Versioned for Transfer {
             || self.is_confirmed
             || self.is_extra
             || self.creates_volume
+            || self.has_outdated_settings
             || self.earlier_backups.is_some()
             || !self.live_homes.is_empty()
             || self.progress.has_results();

@@ -250,13 +250,24 @@ pub(super) fn dir_of(name: &str, volume: LocalVolume) -> Result<PathBuf, Error> 
 pub(super) struct Job<'a> {
     pub id: TransferId,
     pub machine: &'a Machine,
+    orders: watch::Receiver<Option<Orders>>,
     reports: watch::Sender<Reports>,
     doubtful_dumps: AtomicU32,
 }
 
 impl<'a> Job<'a> {
-    pub const fn new(id: TransferId, machine: &'a Machine, reports: watch::Sender<Reports>) -> Self {
-        Self { id, machine, reports, doubtful_dumps: AtomicU32::new(0) }
+    pub const fn new(
+        id: TransferId,
+        machine: &'a Machine,
+        orders: watch::Receiver<Option<Orders>>,
+        reports: watch::Sender<Reports>,
+    ) -> Self {
+        Self { id, machine, orders, reports, doubtful_dumps: AtomicU32::new(0) }
+    }
+
+    /// Returns the leader's newest order, which is empty once the transfer has ended.
+    pub fn order(&self) -> TransferOrder {
+        self.orders.borrow().as_ref().and_then(|orders| orders.get(&self.id)).cloned().unwrap_or_default()
     }
 
     /// Counts an attempt whose dump may lack rows, and returns the number of those.

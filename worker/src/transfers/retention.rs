@@ -3,6 +3,7 @@
 
 use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
+use goat_proto::v1::transfer_order::Work;
 use tracing::debug;
 
 use super::job::{Error, Job};
@@ -64,6 +65,11 @@ pub(super) async fn run(
     // The store is sound, so the next backup can tell whether this one is small.
     if let Some(error) = size_error {
         postpone(job, &error.text);
+        return Ok(false);
+    }
+    // The checks may have taken minutes.
+    if !matches!(job.order().work, Some(Work::Backup(newest)) if newest.settings == order.settings) {
+        postpone(job, "the settings have changed meanwhile");
         return Ok(false);
     }
     job.note("deleting old backups");

@@ -193,7 +193,7 @@ pub(super) fn record_success(
 ) -> Option<VolumeBackups> {
     let volume = transfer.volumes[0].as_str();
     let has_lasting_settings = apply.state.backups_of(volume).is_some_and(|row| row.settings.are_lasting());
-    if !settings.are_lasting() && !has_lasting_settings {
+    if !settings.are_lasting() && !has_lasting_settings && !transfer.has_outdated_settings {
         // In a full table the backup has no record, and exists all the same.
         let _ = set_backups(apply, volume, Some(settings));
     }

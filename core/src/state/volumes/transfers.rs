@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{VolumeBackups, empty_start_text};
+use crate::model::backup::{Retention, VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
 use crate::model::transfer::{
     BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
@@ -49,7 +49,12 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
         TransferChange::StartScheduled { id, volume, due_at_ms } => start_scheduled(apply, *id, volume, *due_at_ms),
         TransferChange::Cancel { id } => cancel(apply, *id)?,
         TransferChange::SetBackups { volume, settings } => {
-            return backups::set_backups(apply, volume, settings.as_deref());
+            let is_same =
+                settings.is_some() && apply.state.backups_of(volume).map(|row| &row.settings) == settings.as_deref();
+            backups::set_backups(apply, volume, settings.as_deref())?;
+            if !is_same {
+                outdate_settings(apply, volume, settings.as_ref().map(|settings| settings.retention));
+            }
         }
         TransferChange::Report { id, phase, progress } => {
             if let Some(row) = in_phase(id, *phase) {
@@ -106,6 +111,7 @@ fn start(
         is_confirmed,
         is_extra: is_backup_by_hand && apply.state.format() >= LIVES_FORMAT,
         live_homes: live_homes(apply.state, &volumes[0], node, work),
+        has_outdated_settings: false,
         earlier_backups: None,
         creates_volume: apply.state.format() >= LIVES_FORMAT
             && apply.state.volumes.nodes_with(&volumes[0]).next().is_none(),
@@ -140,6 +146,19 @@ fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_m
     };
     if let Err(refusal) = started {
         backups::record_failure(apply, volume, &settings, &refusal.to_string());
+    }
+}
+
+/// Keeps a backup in progress from undoing a change of the settings. It deletes nothing unless its retention is still the wanted one.
+fn outdate_settings(apply: &mut Apply<'_>, volume: &str, retention: Option<Retention>) {
+    if let Some(mut row) = apply.state.transfer_of(volume).cloned()
+        && apply.state.format() >= LIVES_FORMAT
+        && let TransferWork::Backup(settings) = &mut row.work
+    {
+        if Some(settings.retention) != retention {
+            settings.retention = Retention::default();
+        }
+        write(apply, Transfer { has_outdated_settings: true, ..row });
     }
 }
 

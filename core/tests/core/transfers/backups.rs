@@ -405,3 +405,37 @@ fn only_the_method_of_a_schedule_ends_its_failure() {
         assert_eq!(failure(&leader), left, "backup {bytes}");
     }
 }
+
+#[test]
+fn a_backup_in_progress_deletes_nothing_after_its_retention_has_changed() {
+    let changes: [(fn(&mut BackupSettings), bool); 3] =
+        [(|it| it.retention.last = 30, false), (|it| it.schedule = None, true), (|_| {}, true)];
+    for (change, keeps_retention) in changes {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Copying);
+        let mut settings = Box::new(leader.state.backups_of("data").expect("it is set").settings.clone());
+        change(&mut settings);
+        leader.done(Action::ChangeTransfers(TransferChange::SetBackups {
+            volume: "data".into(),
+            settings: Some(settings),
+        }));
+        advance_to(&mut leader, TransferPhase::Finishing);
+        let TransferWork::Backup(own) = &leader.state.transfer(TRANSFER).expect("it was started").work else {
+            panic!()
+        };
+        assert_eq!(own.retention != Retention::default(), keeps_retention);
+        assert!(leader.state.backups_of("data").is_some_and(|row| row.last.is_some()));
+    }
+}
+
+#[test]
+fn a_backup_in_progress_does_not_bring_back_forgotten_settings() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    let stored = leader.state.backups_of("data").expect("it is set").settings.clone();
+    let work = TransferWork::Backup(Box::new(BackupSettings { schedule: None, ..stored }));
+    leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data".into()], SOURCE, work)));
+    leader.done(Action::ChangeTransfers(TransferChange::SetBackups { volume: "data".into(), settings: None }));
+    advance_to(&mut leader, TransferPhase::Done);
+    assert_eq!(leader.state.backups_of("data"), None);
+}
