@@ -290,9 +290,12 @@ pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
         last.warning.clone_from(&warning);
         put(apply, row);
     }
-    // Nobody watches a scheduled backup. A warning that lasts is posted once.
+    // Nobody watches a scheduled backup. A warning that lasts is posted once, although its sizes and counts change.
     let earlier = transfer.earlier_backups.as_deref().and_then(|row| row.last.as_ref());
-    if !transfer.is_extra && !warning.is_empty() && earlier.is_none_or(|last| last.warning != warning) {
+    if !transfer.is_extra
+        && !warning.is_empty()
+        && earlier.is_none_or(|last| !differ_only_in_numbers(&last.warning, &warning))
+    {
         notices::notify(apply, NoticeKind::BackupWarned, volume, warned_text(volume, &warning));
     }
     if earlier_bytes > 0 {
@@ -300,6 +303,11 @@ pub(super) fn record_review(apply: &mut Apply<'_>, transfer: &Transfer) {
         let (size_bytes, earlier_bytes) = recorded.unwrap_or((total_bytes, earlier_bytes));
         notices::notify(apply, NoticeKind::BackupShrunk, volume, shrunk_text(volume, size_bytes, earlier_bytes));
     }
+}
+
+fn differ_only_in_numbers(one: &str, other: &str) -> bool {
+    let has_no_digit = |word: &&str| !word.contains(|it: char| it.is_ascii_digit());
+    one.split(' ').filter(has_no_digit).eq(other.split(' ').filter(has_no_digit))
 }
 
 /// Lets the backups of a volume continue the life that a restore or a load has brought back.

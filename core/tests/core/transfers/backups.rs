@@ -439,3 +439,21 @@ fn a_backup_in_progress_does_not_bring_back_forgotten_settings() {
     advance_to(&mut leader, TransferPhase::Done);
     assert_eq!(leader.state.backups_of("data"), None);
 }
+
+#[test]
+fn a_warning_is_not_posted_again_for_another_number() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    for (bits, warning, posts) in
+        [(10, "3 files are left out", 1), (11, "14 files are left out", 1), (12, "it is empty", 2)]
+    {
+        leader.advance_clock(HOUR_MS);
+        let id = TransferId::from_bits(bits);
+        let start = plan_timed(&leader.state, leader.now_ms, id).expect("one is due");
+        leader.done(Action::ChangeTransfers(start));
+        for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+            leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress: Default::default() }));
+        }
+        finish(&mut leader, id, TransferProgress { warning: warning.into(), ..Default::default() }, Ok(()));
+        assert_eq!(waiting(&leader), vec![NoticeKind::BackupWarned; posts], "{warning}");
+    }
+}
