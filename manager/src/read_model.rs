@@ -99,11 +99,16 @@ pub fn service_status(state: &State, row: &Service, status: &ServiceStatus, gran
         task_state: task_state.as_str().into(),
         slots: *slots,
     });
+    let awaited_step = |id: TaskId| {
+        let task = state.task(id).filter(|task| task.state == TaskState::Pending)?;
+        scheduler::awaited_step(state, task, state.spec_of(task)?)
+    };
     let slots = status.slots.iter().map(|slot| v1::SlotReport {
         status: v1::SlotStatus::from(slot.status).into(),
         task: find(slot.task),
         failures: slot.failures,
         last_failed: slot.last_failed.and_then(find),
+        awaited_step: awaited_step(slot.task).unwrap_or_default().to_owned(),
     });
     v1::ServiceStatus {
         service: Some(service(state, row, grant)),

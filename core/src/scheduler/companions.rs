@@ -8,7 +8,7 @@ use crate::state::{Service, State, VolumeHome, allows_node};
 /// Returns the first service of [`after`](crate::model::Placement::after) that holds up a task. Only the first task of a
 /// revision waits: a restart, a move or a rollback must not depend on another service. A task that an update has not
 /// reached waits only if its data is gone.
-pub(super) fn awaited<'a>(state: &State, task: &Task, spec: &'a ServiceSpec) -> Option<&'a str> {
+pub fn awaited<'a>(state: &State, task: &Task, spec: &'a ServiceSpec) -> Option<&'a str> {
     let is_open = |name: &&String| {
         state.service_by_name(name).is_some_and(|service| !service.removed && !has_completed(state, service))
     };

@@ -199,9 +199,6 @@ pub(super) fn held_step(progress: &ServiceProgress) -> Option<&Slot> {
     progress.slots.iter().find(|slot| slot.is_held_by_load())
 }
 
-/// A part of the reason of a task that waits for a step of `pre_start`.
-const AWAITS_STEP: &str = " has completed";
-
 fn placement_failure(progress: &ServiceProgress, kind: ChangeKind) -> Failure {
     let stuck = progress.count(SlotStatus::Unplaceable);
     let message = format!(
@@ -210,9 +207,10 @@ fn placement_failure(progress: &ServiceProgress, kind: ChangeKind) -> Failure {
         progress.summary(),
         progress.problems(SlotStatus::Unplaceable)
     );
-    if kind == ChangeKind::Scale && message.contains(AWAITS_STEP) {
+    let step = progress.slots.iter().map(|slot| &slot.awaited_step).find(|step| !step.is_empty());
+    if let Some(step) = step.filter(|_| kind == ChangeKind::Scale) {
         return Failure::new(Exit::CannotBePlaced, message).with_hint(format!(
-            "a step holds up the newest revision; correct it and apply again, or start the earlier revision with `goatctl service rollback {}`",
+            "the step {step} holds up the newest revision; correct it and apply again, or start the earlier revision with `goatctl service rollback {}`",
             progress.name
         ));
     }
@@ -276,6 +274,16 @@ mod tests {
             slots: vec![v1::SlotReport { status: by.into(), task: task.clone(), ..Default::default() }],
             last_failed: task,
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_scale_up_that_waits_for_a_step_names_the_rollback() {
+        for (step, names_rollback) in [("web-pre-start-1", true), ("", false)] {
+            let mut status = blocked(SlotStatus::Unplaceable);
+            status.slots[0].awaited_step = step.into();
+            let text = placement_failure(&ServiceProgress::of(&status), ChangeKind::Scale).to_string();
+            assert_eq!(text.contains("goatctl service rollback"), names_rollback, "{text}");
         }
     }
 

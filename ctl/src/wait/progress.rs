@@ -19,6 +19,8 @@ pub struct Slot {
     pub problem: String,
     /// Number of tasks that have failed since the change.
     pub failures: u32,
+    /// The service that must complete before the task is placed; empty for none.
+    pub awaited_step: String,
 }
 
 impl Slot {
@@ -34,7 +36,14 @@ impl Slot {
             (_, own, Some(failed)) if own.is_empty() && !has_converged(status) => problem(failed),
             (_, own, _) => own,
         };
-        Some(Self { number: task.slot, status, task, problem, failures: report.failures })
+        Some(Self {
+            number: task.slot,
+            status,
+            task,
+            problem,
+            failures: report.failures,
+            awaited_step: report.awaited_step.clone(),
+        })
     }
 }
 

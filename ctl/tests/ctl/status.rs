@@ -22,8 +22,13 @@ pub fn of(state: &mut ClusterState, request: &GetServiceStatusRequest) -> Result
         _ => (Convergence::InProgress, SlotStatus::InProgress),
     };
     let (status, failures, last_failed) = (status.into(), failed().count() as u32, failed().next_back().cloned());
-    let report =
-        |task: &&Task| SlotReport { status, task: Some((*task).clone()), failures, last_failed: last_failed.clone() };
+    let report = |task: &&Task| SlotReport {
+        status,
+        task: Some((*task).clone()),
+        failures,
+        last_failed: last_failed.clone(),
+        ..Default::default()
+    };
     let last_change = tasks().map(|task| task.version).max().unwrap_or(0);
     Ok(ServiceStatus {
         convergence: convergence.into(),
