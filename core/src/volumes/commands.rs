@@ -5,10 +5,22 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::node_data::stands_for;
-use super::turns::command_service;
+use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferKind, TransferWork};
 use crate::model::{Mode, Mount, RestartCondition, ServiceSpec, TaskState, volume};
 use crate::state::{Service, State};
+
+/// Returns the service that a dump or a load names, which may be empty. `None` if the transfer runs no command.
+pub(super) fn command_service(row: &Transfer) -> Option<&str> {
+    match &row.work {
+        TransferWork::Load { service, .. } => Some(service),
+        TransferWork::Backup(settings) => match &settings.method {
+            BackupMethod::Dump { service, .. } => Some(service),
+            BackupMethod::Stop | BackupMethod::Pause => None,
+        },
+        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => None,
+    }
+}
 
 /// Returns the names of the services that a command may be meant for. If there are several, the user must choose.
 pub(super) fn candidates<'a>(state: &'a State, row: &'a Transfer) -> BTreeSet<&'a str> {

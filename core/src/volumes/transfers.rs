@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::commands::{candidates, check_load, check_subpaths, is_step, overlaps, writes};
+use super::commands::{candidates, check_load, check_subpaths, command_service, is_step, overlaps, writes};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::{schedules, stops, turns};
 use crate::codec::LIVES_FORMAT;
@@ -419,7 +419,7 @@ pub fn transfers_of(state: &State, node: NodeId) -> impl Iterator<Item = &Transf
 
 /// Returns the task in which a dump is written or read. `None` if the transfer runs no command.
 pub fn command_task<'a>(state: &'a State, row: &'a Transfer) -> Option<Result<&'a Task, String>> {
-    let service = turns::command_service(row)?;
+    let service = command_service(row)?;
     let name_of = |task: &Task| state.service(task.service).map_or("", |service| &service.spec.name);
     let ready = state.tasks_mounting(&row.volumes).filter(|task| task.is_ready() && task.node == Some(row.node));
     let tasks: Vec<&Task> = ready.collect();

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::commands::{candidates, writes};
+use super::commands::{candidates, command_service, writes};
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
 use crate::model::volume::may_be_named;
@@ -131,16 +131,4 @@ fn interrupts_for_backup(row: &Transfer) -> bool {
 fn services_of(state: &State, row: &Transfer) -> BTreeSet<ServiceId> {
     let mounting = row.volumes.iter().flat_map(|name| state.services_mounting(name));
     mounting.map(|service| service.id).chain(state.companions_of(row)).collect()
-}
-
-/// Returns the service that a dump or a load names, which may be empty. `None` if the transfer runs no command.
-pub(super) fn command_service(row: &Transfer) -> Option<&str> {
-    match &row.work {
-        TransferWork::Load { service, .. } => Some(service),
-        TransferWork::Backup(settings) => match &settings.method {
-            BackupMethod::Dump { service, .. } => Some(service),
-            BackupMethod::Stop | BackupMethod::Pause => None,
-        },
-        TransferWork::Move { .. } | TransferWork::Restore { .. } | TransferWork::Import { .. } => None,
-    }
 }
