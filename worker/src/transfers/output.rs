@@ -29,12 +29,13 @@ const TRANSLATED_ERRORS: [&str; 9] =
 /// The beginnings of lines with which psql after `2>&1`, mysql and redis-cli report a failure on their standard output.
 const STANDARD_FAILURES: [&str; 5] = ["ERROR:", "ERROR ", "psql:", "ERR ", "(error) "];
 /// The beginnings and ends of errors after which all data is there. Each load of `pg_dumpall` has some of the first three, and
-/// `mysqldump` has the last one for a user who is not root.
-const HARMLESS: [(&str, &str); 4] = [
+/// `mysqldump` has the fourth for a user who is not root. bash has the last if the image lacks the locale in `LC_ALL`.
+const HARMLESS: [(&str, &str); 5] = [
     ("error:  role \"", "\" already exists"),
     ("error:  database \"", "\" already exists"),
     ("error:  current user cannot be dropped", ""),
     ("mysqldump: error: 'access denied", "when trying to dump tablespaces"),
+    ("warning: setlocale: ", ": no such file or directory"),
 ];
 /// The beginnings of the replies, other than `ERR`, with which Redis rejects a command. A word such as `OOM` alone may be a user's.
 const REDIS_REJECTIONS: [&str; 18] = [
@@ -289,6 +290,7 @@ mod tests {
             "pg_restore: creating TABLE \"public.error\"\npg_dump: dumping contents of public.last_error: 3 rows",
             "mysqldump: [Warning] Using a password on the command line interface can be insecure.",
             "1+0 records in",
+            "bash: warning: setlocale: LC_ALL: cannot change locale (en_US.UTF-8): No such file or directory",
         ] {
             assert_eq!(verdict(line), Ok(()), "{line}");
         }
