@@ -301,6 +301,8 @@ def test_apply_names_what_happens_to_backups(cluster: Cluster, project: Project,
     cluster.remove_services()
     cluster.remove_volumes()
     project.write({"db": service("data:/data")}, volumes=volumes("nas"))
+    expect(project.apply("--dry-run"), "the volume data starts empty, although it has backups")
+    cluster.goatctl("volume", "backup", "data", "--store", directory / "other", "--schedule", "0 3 1 1 *")
     expect(project.apply(), "the volume data starts empty, although it has backups")
 
 

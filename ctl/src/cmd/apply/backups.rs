@@ -39,7 +39,9 @@ impl BackupChanges {
             Err(failure) if stack.backups.is_empty() && failure.is_unsupported() => Vec::new(),
             rows => rows?.volumes,
         };
-        let saved = rows.iter().filter(|row| !row.last_snapshot.is_empty()).map(|row| row.volume.clone()).collect();
+        // After a change of the store, only the life shows that the earlier one has backups.
+        let has_backup = |row: &&v1::VolumeBackups| !row.last_snapshot.is_empty() || !row.life.is_empty();
+        let saved = rows.iter().filter(has_backup).map(|row| row.volume.clone()).collect();
         let stored: BTreeMap<_, _> = rows.into_iter().filter_map(|row| Some((row.volume, row.settings?))).collect();
         let resolved = |settings: &v1::BackupSettings| BackupSettings::try_from(settings.clone()).ok();
         let mut changes = BTreeMap::new();
