@@ -139,6 +139,9 @@ class Machine:
 
     def remove_cgroups(self) -> bool:
         for cgroup in self.cgroups:
+            # With cgroup v1, the processes of a paused container end only after a thaw.
+            for state in cgroup.glob("**/freezer.state"):
+                state.write_text("THAWED")
             for path, _, _ in os.walk(cgroup, topdown=False):
                 with contextlib.suppress(FileNotFoundError):
                     os.rmdir(path)
