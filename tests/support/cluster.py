@@ -89,6 +89,9 @@ class Cluster:
         subnet = self.environment["GOAT_ADDR"].split(",")[0].rsplit(".", 1)[0]
         return f"{subnet}.{int(name[1:]) + (10 if name.startswith('w') else 0)}"
 
+    def manager_metrics(self, name: str = "m1") -> str:
+        return run("curl", "-fsS", "--noproxy", "*", f"{self.ip(name)}:7790/metrics")
+
     def wait_until_ready(self, workers: int = len(WORKERS)) -> None:
         wait_until(f"{workers} workers are ready", lambda: self.read("status")["nodes"].get("ready") == workers)
 

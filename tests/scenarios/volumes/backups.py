@@ -94,8 +94,7 @@ def test_restic_alone_restores_each_kind_of_backup(cluster: Cluster, receiver: R
     assert len(json.loads(restic(store, "snapshots", "--json"))) == 2
     expect(cluster.goatctl("status"), "the backup of data has failed")
     expect(receiver.wait_for("backup-failed", "data")["text"], "exit code 3")
-    manager = cluster.ip("m1")
-    expect(run("curl", "-fsS", "--noproxy", "*", f"{manager}:7790/metrics"), 'backup_failed{volume="data"} 1')
+    expect(cluster.manager_metrics(), 'backup_failed{volume="data"} 1')
     expect(cluster.refusal("secret", "rm", "password"), "data")
 
 

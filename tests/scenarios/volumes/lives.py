@@ -80,6 +80,7 @@ def test_an_empty_start_is_not_saved_until_its_data_is_back_or_confirmed(cluster
     cluster.remove_volumes()
     create_database(cluster, "")
     expect(cluster.goatctl("status"), "as after an empty start", "goatctl volume restore data --force")
+    expect(cluster.manager_metrics(), 'backup_paused{volume="data"} 1', 'backup_warned{volume="data"} 0')
     expect(cluster.refusal("volume", "backup", "data"), "--confirm")
     # A new cluster knows as little, and only the store can tell.
     cluster.goatctl("volume", "backup", "data", "--forget")
@@ -118,11 +119,29 @@ def test_a_backup_that_is_far_smaller_displaces_none(cluster: Cluster, directory
     assert (good["small"], small["small"]) == (False, True)
     assert small["id"].startswith(cluster.read("volume", "backups")[0]["last_backup"])
     expect(cluster.goatctl("status"), "the last backup of data has 4 B")
+    expect(cluster.manager_metrics(), 'backup_warned{volume="data"} 1', 'backup_paused{volume="data"} 0')
+    expect(cluster.attempt("what-if", cluster.running("db")[0]["node"]).stdout, "that backup may lack data")
     expect(cluster.refusal("volume", "restore", "data", "--force"), good["id"][:8], "--backup")
     cluster.goatctl("volume", "restore", "data", "--force", "--backup", good["id"][:8], "--monitor", "0")
     assert rows_of(cluster) == rows
     back_up(cluster)
     assert len(json.loads(restic(directory / "store", "snapshots", "--json"))) == 1
+
+
+def test_a_backup_in_progress_deletes_none_after_its_settings_were_forgotten(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    gate = cluster.files("data") / "gate"
+    gate.touch()
+    back_up(cluster, "--dump", "cat /data/gate /data/db", "--keep-last", 1, *store_flags(directory))
+    gate.unlink()
+    os.mkfifo(gate)
+    back_up(cluster, "--detach")
+    # The dump waits until the pipe is closed.
+    with open(wait_until("the dump reads the pipe", lambda: os.open(gate, os.O_WRONLY | os.O_NONBLOCK)), "w"):
+        cluster.goatctl("volume", "backup", "data", "--forget")
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert len(json.loads(restic(directory / "store", "snapshots", "--json"))) == 2
+    assert cluster.read("volume", "backups") == []
 
 
 def test_a_command_that_reports_an_error_has_failed_whatever_its_exit_code(cluster: Cluster, directory: Path) -> None:
