@@ -380,7 +380,9 @@ fn earlier_backup<'a>(state: &'a State, row: &Transfer) -> Option<&'a Transfer> 
     // One that may wait for long lets later ones pass. Both then prepare at once, which would spoil a store that they create.
     let lets_pass = |other: &Transfer| {
         other.phase == TransferPhase::Preparing
-            && (absent_node(state, other).is_some() || unfinished_work(state, other).is_some())
+            && (absent_node(state, other).is_some()
+                || unfinished_work(state, other).is_some()
+                || turns::awaited_replica(state, other, state.clock_ms()).is_some())
             && row.work.store().is_some_and(|store| !may_create(state, row, store))
     };
     state

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::commands::{candidates, command_service, writes};
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
-use crate::model::volume::may_be_named;
+use crate::model::volume::{binding_mounts, may_be_named, name_of};
 use crate::model::{Cause, NodeState, ServiceId, ServiceSpec, Task};
 use crate::state::State;
 
@@ -37,20 +37,44 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     Some(format!("{}.{} to start", state.spec_of(starting)?.name, starting.slot))
 }
 
-/// Returns a task that a transfer would stop while it is still starting. PID 1 loses a signal for which it has no handler yet, so the program
-/// would serve for its grace period, and then be killed. A backup also waits for the other replicas, so that they serve meanwhile.
+/// Returns a task that a transfer would stop while it is still starting, or the replica that a backup waits for. PID 1 loses a signal for
+/// which it has no handler yet, so the program would serve for its grace period, and then be killed.
 pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
-    if row.phase != TransferPhase::Preparing || !(row.work.stops_tasks() || interrupts_for_backup(row)) {
+    if row.phase != TransferPhase::Preparing {
         return None;
     }
-    let is_starting =
-        |task: &Task, wait_ms| start_deadline_ms(state, row, task, wait_ms).is_some_and(|until_ms| now_ms < until_ms);
-    let affected = state.tasks_stopped_by(row);
-    let mut stopped = affected.iter().copied().filter(|task| row.work.stops_tasks() && !state.is_held(task));
-    let replicas = if interrupts_for_backup(row) { unready_replicas(state, &affected) } else { Vec::new() };
-    stopped
-        .find(|task| is_starting(task, START_WAIT_MS))
-        .or_else(|| replicas.into_iter().find(|task| is_starting(task, REPLICA_WAIT_MS)))
+    let is_starting = |task: &&Task| {
+        !state.is_held(task)
+            && start_deadline_ms(state, row, task, START_WAIT_MS).is_some_and(|until_ms| now_ms < until_ms)
+    };
+    let stopped = if row.work.stops_tasks() { state.tasks_stopped_by(row) } else { Vec::new() };
+    stopped.into_iter().find(is_starting).or_else(|| awaited_replica(state, row, now_ms))
+}
+
+/// Returns a task of another replica that should serve before a backup stops or pauses its own.
+pub(super) fn awaited_replica<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
+    if !interrupts_for_backup(row) {
+        return None;
+    }
+    let replicas = unready_replicas(state, &state.tasks_stopped_by(row));
+    replicas.into_iter().find(|task| {
+        let until_ms = start_deadline_ms(state, row, task, REPLICA_WAIT_MS).max(return_deadline_ms(state, task));
+        until_ms.is_some_and(|until_ms| now_ms < until_ms)
+    })
+}
+
+/// Returns until when a slot that a transfer has stopped may take to return (Unix ms), even if it has no node or crashes meanwhile.
+/// The reason of such a crash may well keep the next replica from starting, too.
+fn return_deadline_ms(state: &State, task: &Task) -> Option<u64> {
+    let spec = state.spec_of(task).filter(|_| task.is_wanted())?;
+    let names: Vec<String> = binding_mounts(spec).map(|mount| name_of(mount, spec, task, None)).collect();
+    let has_stopped_slot = |other: &&Transfer| {
+        other.phase != TransferPhase::Preparing
+            && other.work.stops_tasks()
+            && other.volumes.iter().any(|name| names.contains(name))
+            && state.node(other.node).is_some_and(|node| node.state == NodeState::Ready)
+    };
+    state.transfers().filter(has_stopped_slot).map(|other| other.phase_since_ms + REPLICA_WAIT_MS).max()
 }
 
 /// Returns the tasks of those other slots of the same services in which no task is ready.
@@ -58,7 +82,7 @@ fn unready_replicas<'a>(state: &'a State, affected: &[&Task]) -> Vec<&'a Task> {
     let slots: BTreeSet<(ServiceId, u32)> = affected.iter().map(|task| (task.service, task.slot)).collect();
     let services: BTreeSet<ServiceId> = slots.iter().map(|(service, _)| *service).collect();
     let is_unready = |task: &&Task| {
-        task.holds_resources()
+        !task.state.is_terminal()
             && !slots.contains(&(task.service, task.slot))
             && !state.tasks_of_slot(task.service, task.slot).any(Task::is_ready)
     };

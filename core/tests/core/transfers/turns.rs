@@ -1,8 +1,8 @@
 //! Transfers that need the same tasks as an update, or the same tasks or store as another transfer.
 
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
-use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{TaskState, TransferId};
+use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
+use goat_core::model::{ServiceSpec, TaskState, TransferId};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, awaited, plan_report, plan_report_at, plan_timed, transfers_of};
@@ -114,6 +114,44 @@ fn a_backup_waits_ten_minutes_for_a_replica_that_starts_slowly() {
         report(&mut leader, Ok(()));
         assert_eq!([31_000, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
     }
+}
+
+#[test]
+fn a_backup_waits_for_a_replica_that_crashes_since_its_own_backup() {
+    let mut leader = with_two_replicas();
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
+    start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "/srv/b");
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.end_newest(DB, 1, TaskState::Failed);
+    assert_eq!([0, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
+}
+
+#[test]
+fn a_backup_waits_for_the_restore_of_another_replica() {
+    let mut leader = with_two_replicas();
+    let backup = BackupReference { store: store(), volume: "data-1".into(), snapshot: String::new() };
+    let work = TransferWork::Restore { backup, overwrites: true };
+    leader.done(Action::ChangeTransfers(TransferChange::start(TRANSFER, vec!["data-1".into()], SOURCE, work)));
+    leader.end_newest(DB, 1, TaskState::Failed);
+    advance_to(&mut leader, TransferPhase::Copying);
+    start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "/srv/b");
+    assert!(second_waits_after(&leader, 0));
+    report(&mut leader, Ok(()));
+    leader.run_workers_after(5_000);
+    assert!(!second_waits_after(&leader, 0));
+}
+
+#[test]
+fn a_backup_that_waits_for_a_replica_lets_others_use_the_store() {
+    let mut leader = with_two_replicas();
+    leader.start(2, ServiceSpec { name: "files".into(), ..crate::volumes::mounting("files", 1) });
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "s3:backups.example/a");
+    advance_to(&mut leader, TransferPhase::Done);
+    start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "s3:backups.example/a");
+    let later = TransferId::from_bits(3);
+    start_backup(&mut leader, later, "files", dump(), "s3:backups.example/a");
+    assert!(second_waits_after(&leader, 0));
+    assert_eq!(awaited(&leader.state, leader.state.transfer(later).expect("it has started"), leader.now_ms), None);
 }
 
 #[test]
