@@ -179,7 +179,7 @@ fn stop_idle_tasks(builder: &mut PlanBuilder<'_>, progress: &mut Progress<'_>) {
 /// Stops the incumbents whose successors are ready, as long as at most `most` slots do not serve.
 fn finish_handovers(builder: &mut PlanBuilder<'_>, service: &Service, progress: &Progress<'_>, most: u32) {
     let state = builder.state;
-    let mut unavailable = progress.missing.saturating_add(progress.idle_slots());
+    let mut unavailable = progress.missing.saturating_add(progress.idle_slots() + state.paused_slots(service.id));
     for &(incumbent, successor) in &progress.handovers {
         let Some(successor) = successor.filter(|successor| successor.spec_version == service.spec_version) else {
             // An eviction whose successor keeps failing must not block the update that may correct the spec.

@@ -168,6 +168,22 @@ fn a_backup_waits_while_an_update_stops_the_other_replica() {
 }
 
 #[test]
+fn an_update_stops_no_replica_while_a_backup_pauses_the_other() {
+    for (volume, other_slot) in [("data-1", 2), ("data-2", 1)] {
+        let mut leader = with_two_replicas();
+        let serving = leader.newest(DB, other_slot).id;
+        start_backup(&mut leader, TRANSFER, volume, BackupMethod::Pause, "/srv/a");
+        advance_to(&mut leader, TransferPhase::Copying);
+        leader.update(DB, |spec| spec.image = "app:2".into());
+        leader.run_workers();
+        assert!(leader.state.task(serving).is_some_and(|task| task.is_ready()), "{volume}");
+        report(&mut leader, Ok(()));
+        (0..3).for_each(|_| leader.run_workers_after(10_000));
+        assert_eq!((leader.state.current_update(DB), leader.state.running(DB)), (None, 2), "{volume}");
+    }
+}
+
+#[test]
 fn the_backups_of_two_replicas_leave_one_of_them_running() {
     let mut leader = with_two_replicas();
     start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
