@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
-use crate::model::backup::{Retention, VolumeBackups, empty_start_text};
+use crate::model::backup::{BackupSettings, Retention, VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
 use crate::model::transfer::{
     BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
@@ -53,7 +53,7 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
                 settings.is_some() && apply.state.backups_of(volume).map(|row| &row.settings) == settings.as_deref();
             backups::set_backups(apply, volume, settings.as_deref())?;
             if !is_same {
-                outdate_settings(apply, volume, settings.as_ref().map(|settings| settings.retention));
+                outdate_settings(apply, volume, settings.as_deref());
             }
         }
         TransferChange::Report { id, phase, progress } => {
@@ -149,13 +149,13 @@ fn start_scheduled(apply: &mut Apply<'_>, id: TransferId, volume: &str, due_at_m
     }
 }
 
-/// Keeps a backup in progress from undoing a change of the settings. It deletes nothing unless its retention is still the wanted one.
-fn outdate_settings(apply: &mut Apply<'_>, volume: &str, retention: Option<Retention>) {
+/// Keeps a backup in progress from undoing a change of the settings. It deletes nothing after a change of retention or method.
+fn outdate_settings(apply: &mut Apply<'_>, volume: &str, new: Option<&BackupSettings>) {
     if let Some(mut row) = apply.state.transfer_of(volume).cloned()
         && apply.state.format() >= LIVES_FORMAT
         && let TransferWork::Backup(settings) = &mut row.work
     {
-        if Some(settings.retention) != retention {
+        if new.is_none_or(|new| new.retention != settings.retention || new.method != settings.method) {
             settings.retention = Retention::default();
         }
         write(apply, Transfer { has_outdated_settings: true, ..row });

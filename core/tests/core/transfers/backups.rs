@@ -408,8 +408,9 @@ fn only_the_method_of_a_schedule_ends_its_failure() {
 
 #[test]
 fn a_backup_in_progress_deletes_nothing_after_its_retention_has_changed() {
-    let changes: [fn(&mut BackupSettings); 3] = [|it| it.retention.last = 30, |it| it.schedule = None, |_| {}];
-    for (change, keeps_retention) in changes.into_iter().zip([false, true, true]) {
+    let changes: [fn(&mut BackupSettings); 4] =
+        [|it| it.retention.last = 30, |it| it.method = BackupMethod::Stop, |it| it.schedule = None, |_| {}];
+    for (change, keeps_retention) in changes.into_iter().zip([false, false, true, true]) {
         let mut leader = with_schedule(BackupMethod::Pause);
         follow_schedule(&mut leader, 1);
         advance_to(&mut leader, TransferPhase::Copying);
