@@ -204,12 +204,12 @@ pub(super) fn record_success(
     let is_other = is_other_dump(apply.state, &before, settings);
     // The schedule and a restore still use the stored secrets, which this backup has not tried.
     let has_other_secrets = has_lives && before.settings.store.secrets().ne(settings.store.secrets());
-    if !has_other_secrets && !is_other {
-        let is_stored_method = !has_other_method(apply.state, &before, settings);
+    let is_stored_method = !has_other_method(apply.state, &before, settings);
+    row.failure.take_if(|failure| {
+        let is_disproved = !has_other_secrets && !is_other && (is_stored_method || failure.has_other_method);
         // A refusal since an empty start ends with any backup of the new life.
-        row.failure
-            .take_if(|it| is_stored_method || it.has_other_method || it.error.contains(&empty_start_text(volume)));
-    }
+        is_disproved || failure.error.contains(&empty_start_text(volume))
+    });
     if has_lives && let BackupMethod::Dump { service, .. } = &settings.method {
         // Next to a schedule of files, the dumps by hand are the only ones.
         if !is_other || !matches!(before.settings.method, BackupMethod::Dump { .. }) {

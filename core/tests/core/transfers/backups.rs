@@ -1,6 +1,6 @@
 //! Backups: their methods, schedules and secrets.
 
-use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention};
+use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, LATE_AFTER_MS, Retention, empty_start_text};
 use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::{FileKind, NodeId, TransferId};
@@ -456,4 +456,13 @@ fn a_warning_is_not_posted_again_for_another_number() {
         finish(&mut leader, id, TransferProgress { warning: warning.into(), ..Default::default() }, Ok(()));
         assert_eq!(waiting(&leader), vec![NoticeKind::BackupWarned; posts], "{warning}");
     }
+}
+
+#[test]
+fn any_backup_ends_the_refusal_after_an_empty_start() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Err(empty_start_text("data")));
+    send(&mut leader, BackupMethod::Dump { command: vec!["part".into()], service: String::new() }, 10);
+    assert_eq!(failure(&leader), None);
 }
