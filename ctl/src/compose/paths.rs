@@ -12,7 +12,7 @@
 mod other_volumes;
 mod views;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -76,7 +76,11 @@ pub fn is_settings(target: &str) -> bool {
 }
 
 pub fn is_writer(ProjectPath { mount, is_written, .. }: &ProjectPath<'_>) -> bool {
-    !mount.read_only && (*is_written || !READ_ONLY_TARGETS.iter().any(|start| mount.target.starts_with(start)))
+    !mount.read_only && (*is_written || !is_usually_read(&mount.target))
+}
+
+fn is_usually_read(target: &str) -> bool {
+    READ_ONLY_TARGETS.iter().any(|start| target.starts_with(start))
 }
 
 /// Returns the names of a directory's own volume, without and with files.
@@ -385,7 +389,8 @@ fn add(
     // A path that this service covers must still reach the volume if another mount shows it.
     let mut unseen = covered.clone();
     unseen.retain(|path, _| !views.iter().any(|view| view.shows(volume, path)));
-    let destination = Destination { volume, subpath, takes_files, covered: &unseen, hollow: data_parts(kinds, volume) };
+    let hollow = data_parts(kinds, volume).chain(unselected_parts(volume, context)).collect();
+    let destination = Destination { volume, subpath, takes_files, covered: &unseen, hollow };
     let seed = seeds.of(one, &destination, spec)?;
     spec.files.extend(seed);
     Ok(())
@@ -406,10 +411,16 @@ fn check_may_create(one: &ProjectPath<'_>, volume: &str, context: &Context<'_>) 
 }
 
 /// Returns the directories of a volume that are data of the services that mount them.
-fn data_parts(kinds: &Kinds<'_>, of: &str) -> BTreeSet<PathBuf> {
-    let parts = kinds.values().filter_map(|(kind, _)| match kind {
+fn data_parts(kinds: &Kinds<'_>, of: &str) -> impl Iterator<Item = PathBuf> {
+    kinds.values().filter_map(move |(kind, _)| match kind {
         Kind::Part { volume, subpath, is_data: true } if volume == of => Some(subpath.into()),
         _ => None,
-    });
-    parts.collect()
+    })
+}
+
+/// Like [`data_parts`], for the running services that the file omits, or whose profiles are not selected.
+fn unselected_parts(of: &str, context: &Context<'_>) -> Vec<PathBuf> {
+    let unselected = context.target.current.iter().filter(|spec| context.names.values().all(|name| *name != spec.name));
+    let parts = unselected.flat_map(|spec| &spec.mounts).filter(|it| it.source == of && !it.subpath.is_empty());
+    parts.filter(|it| !it.read_only && !is_usually_read(&it.target)).map(|it| it.subpath.clone().into()).collect()
 }

@@ -260,6 +260,20 @@ fn a_new_service_is_warned_if_the_data_of_its_directory_is_elsewhere() {
     assert_eq!(applied_after(tool, &[], tool).1, "");
 }
 
+#[test]
+fn local_files_do_not_reach_the_directory_of_a_service_that_is_not_selected() {
+    let dir = project_with(&[("d/conf", b"a")]);
+    let outer = "name: s\nservices:\n  a: {image: 'a:1', volumes: ['./d:/all']}\n";
+    let both = format!("{outer}  db: {{image: 'a:1', volumes: ['./d/db:/db']}}\n");
+    let (first, _) = load_in(dir.path(), &both, Target { has_subpaths: true, ..Target::default() }).expect("valid");
+    fs::create_dir(dir.path().join("d/db")).and_then(|()| fs::write(dir.path().join("d/db/wal"), "b")).expect("a file");
+    let current = first.services.into_iter().map(|it| it.spec).collect();
+    let data = first.directories.into_keys().collect();
+    let (stack, _) =
+        load_in(dir.path(), outer, Target { current, data, has_subpaths: true, ..Target::default() }).expect("valid");
+    assert_eq!(Vec::from_iter(stack.sent_directories[0].files.keys()), [Path::new("conf"), Path::new("db")]);
+}
+
 /// Returns the paths that reach volumes, each after the target of its mount.
 fn sent_paths(files: &[(&str, &[u8])], services: &str) -> String {
     let dir = project_with(files);
