@@ -4,7 +4,7 @@ use std::path::Path;
 
 use goat_core::model::ServiceSpec;
 
-use super::{Kind, is_mounted, is_sent_read_only, is_settings, volume_names};
+use super::{Kind, has_outer_writer, is_mounted, is_sent_read_only, is_settings, volume_names};
 use crate::compose::field::Field;
 use crate::compose::seeds::import_hint;
 use crate::compose::service::PartialService;
@@ -66,12 +66,14 @@ pub(super) fn warn_about_data_elsewhere(
         target.current.iter().filter(|spec| spec.mounts.iter().any(|it| it.source == volume && !it.read_only));
     let (selected, others): (Vec<&ServiceSpec>, Vec<&ServiceSpec>) =
         writers.partition(|spec| drafts.iter().any(|draft| draft.spec.name == spec.name));
+    // No mount of a writer that covers the directory changes.
+    let is_compared = !selected.is_empty() && has_outer_writer(&one.path, drafts);
     match (kind, others.first()) {
-        _ if !selected.is_empty() => {}
-        (Kind::Data(own) | Kind::Copy(own), _) if !target.data.contains(own) => field.warn(format!(
+        (Kind::Data(own) | Kind::Copy(own), _) if !target.data.contains(own) && !is_compared => field.warn(format!(
             "{relative} gets the new volume {own}, and what services may have written there stays in {volume}; to bring that, run \
              `goatctl volume export {volume} DIR`, and import that part of DIR into the new volume"
         )),
+        _ if !selected.is_empty() => {}
         (Kind::ReadOnly, Some(writer)) if !is_settings(&one.mount.target) => field.warn(format!(
             "gets the project's files, not what {} writes into {volume}; if that service has a profile, select it, too",
             writer.name

@@ -251,6 +251,12 @@ fn a_new_service_is_warned_if_the_data_of_its_directory_is_elsewhere() {
     let tool = "tool: {volumes: ['./d:/all']}";
     for (before, running, after, expected) in [
         (tool, &["s-tool"][..], "db: {volumes: ['./d/db:/db']}", "stays in s__copy.d;"),
+        (
+            tool,
+            &["s-tool"],
+            "tool: {volumes: ['./d:/all', /all/up]}, db: {volumes: ['./d/up:/up']}",
+            "stays in s__copy.d;",
+        ),
         (tool, &["s-tool"], "save: {volumes: ['./d:/d:ro']}", "not what s-tool writes"),
         ("a: {volumes: ['.:/a']}", &[], "a: {volumes: ['.:/a']}, b: {volumes: ['./pics:/p']}", "stays in s__copy."),
     ] {
