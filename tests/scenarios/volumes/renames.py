@@ -284,6 +284,15 @@ def test_a_service_with_an_ignored_directory_is_renamed(project: Project) -> Non
     expect(project.apply(), "nothing to do")
 
 
+def test_a_service_with_an_inner_data_directory_is_renamed(project: Project, directory: Path) -> None:
+    (directory / "data/db").mkdir(parents=True)
+    (directory / "data/settings").write_text("on")
+    for key in ("db", "postgres"):
+        project.write({"tool": service("./data:/all"), key: writer(key, "./data/db:/data")})
+        project.apply("--prune")
+    assert writers_in_turn(project, "postgres") == ["db", "postgres"]
+
+
 def test_a_service_returns_next_to_another_rename_and_a_completed_job(project: Project) -> None:
     worker = service("data:/data", script=f": work; {IDLE}")
     project.write({"web": service("data:/data"), "worker": worker}, volumes={"data": {}})
