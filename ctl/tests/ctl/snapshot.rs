@@ -1,5 +1,6 @@
 //! `goatctl operator snapshot`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -21,6 +22,10 @@ pub fn cluster_id() -> String {
 
 /// A snapshot with these services: number, name and replicas. Each has an environment variable of this size, unless it is 0.
 pub fn file_with(services: &[(u64, &str, u32)], bytes: usize) -> Vec<u8> {
+    file_of(&[state_with(services, bytes)])
+}
+
+fn state_with(services: &[(u64, &str, u32)], bytes: usize) -> State {
     let mut state = State::new();
     let service = |(number, name, replicas): &(u64, &str, u32)| {
         let mode = Mode::Replicated { replicas: *replicas };
@@ -35,14 +40,20 @@ pub fn file_with(services: &[(u64, &str, u32)], bytes: usize) -> Vec<u8> {
     for (index, action) in (1..).zip(std::iter::once(init).chain(services.iter().map(service))) {
         state.apply(LogPosition { index, term: 1 }, &Command { now_ms: 1, request: None, action }, &mut Vec::new());
     }
-    let rows = state.rows();
+    state
+}
+
+/// A snapshot with the rows of all these states.
+fn file_of(states: &[State]) -> Vec<u8> {
+    let rows = states.iter().flat_map(State::rows).map(|row| (row.key, row.value.expect("no row is deleted here")));
+    let rows = BTreeMap::from_iter(rows);
     let mut counts = RowCounts::default();
-    rows.iter().for_each(|row| counts.add(&row.key, row.value.as_deref().unwrap_or_default()));
+    rows.iter().for_each(|(key, value)| counts.add(key, value));
     let head =
         SnapshotHeader { cluster_id: cluster_id(), index: 1, term: 1, rows: counts.rows, ..SnapshotHeader::default() };
     let mut writer = Writer::begin(&head);
-    for row in rows {
-        writer.row(&row.key, &row.value.expect("no row is deleted here"));
+    for (key, value) in rows {
+        writer.row(&key, &value);
     }
     writer.end();
     writer.buffer
@@ -85,6 +96,18 @@ async fn an_incomplete_snapshot_leaves_no_file() {
     broken.goatctl(&save).await.assert_failure(5, "the connection was lost during the transfer");
     manager_with(&bytes[..bytes.len() - 3]).goatctl(&save).await.assert_failure(1, "the snapshot is truncated");
     assert!(names(dir.path()).is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_that_cannot_be_restored_is_saved_with_a_warning() {
+    for (second_name, is_refused) in [("db", false), ("web", true)] {
+        let dir = TempDir::new().expect("create a temporary directory");
+        let bytes = file_of(&[state_with(&[(1, "web", 1)], 0), state_with(&[(2, second_name, 1)], 0)]);
+        let path = dir.path().join("state.goat");
+        let ended = manager_with(&bytes).goatctl(&format!("operator snapshot save {}", path.display())).await;
+        assert_eq!(ended.assert_success().stderr.contains("a restore would refuse this one"), is_refused, "{ended:?}");
+        assert_eq!(fs::read(&path).expect("the file was saved"), bytes);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
