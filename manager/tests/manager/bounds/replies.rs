@@ -124,6 +124,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("SiteUpdate", &["sites"]),
     ("SliceEntry", &["node_id", "node", "wireguard_key"]),
     ("SlotCount", &["task_state"]),
+    ("SlotReport", &["awaited_step"]),
     ("SnapshotPiece", &["data"]),
     ("Stance", &["wanted"]),
     ("Status", &["cluster_id", "leader", "nodes", "tasks", "version", "warnings"]),
