@@ -58,19 +58,26 @@ pub(super) fn awaited_replica<'a>(state: &'a State, row: &'a Transfer, now_ms: u
     }
     let replicas = unready_replicas(state, &state.tasks_stopped_by(row));
     replicas.into_iter().find(|task| {
-        let until_ms = start_deadline_ms(state, row, task, REPLICA_WAIT_MS).max(return_deadline_ms(state, task));
+        let until_ms = start_deadline_ms(state, row, task, REPLICA_WAIT_MS).max(return_deadline_ms(state, row, task));
         until_ms.is_some_and(|until_ms| now_ms < until_ms)
     })
 }
 
 /// Returns until when a slot that a transfer has stopped may take to return (Unix ms), even if it has no node or crashes meanwhile.
 /// The reason of such a crash may well keep the next replica from starting, too.
-fn return_deadline_ms(state: &State, task: &Task) -> Option<u64> {
+fn return_deadline_ms(state: &State, row: &Transfer, task: &Task) -> Option<u64> {
     let spec = state.spec_of(task).filter(|_| task.is_wanted())?;
     let names: Vec<String> = binding_mounts(spec).map(|mount| name_of(mount, spec, task, None)).collect();
+    // A replica of the same volume cannot serve during the backup.
+    if row.volumes.iter().any(|name| names.contains(name)) {
+        return None;
+    }
     let has_stopped_slot = |other: &&Transfer| {
+        // Unlike a restore, a backup does not help a slot that was down before it.
+        let is_replacement = task.previous.is_some() && task.created_at_ms >= other.started_at_ms;
         other.phase != TransferPhase::Preparing
             && other.work.stops_tasks()
+            && (is_replacement || !interrupts_for_backup(other))
             && other.volumes.iter().any(|name| names.contains(name))
             && state.node(other.node).is_some_and(|node| node.state == NodeState::Ready)
     };

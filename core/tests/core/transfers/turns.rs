@@ -2,7 +2,7 @@
 
 use goat_core::model::backup::{BackupMethod, BackupSettings, BackupStore, Retention};
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferWork};
-use goat_core::model::{ServiceSpec, TaskState, TransferId};
+use goat_core::model::{Availability, ServiceSpec, TaskState, TransferId};
 use goat_core::orchestrator::replacement_blocker;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::{TransferReport, awaited, plan_report, plan_report_at, plan_timed, transfers_of};
@@ -124,6 +124,35 @@ fn a_backup_waits_for_a_replica_that_crashes_since_its_own_backup() {
     advance_to(&mut leader, TransferPhase::Done);
     leader.end_newest(DB, 1, TaskState::Failed);
     assert_eq!([0, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_replica_of_its_own_volume() {
+    let mut spec = crate::volumes::mounting("data", 1);
+    spec.placement.max_per_node = 1;
+    let mut leader = running(spec);
+    leader.done(crate::files::create("password", 9));
+    leader.update(DB, |spec| spec.mode = goat_core::model::Mode::Replicated { replicas: 2 });
+    leader.run_workers_after(120_000);
+    start_backup(&mut leader, TRANSFER, "data", BackupMethod::Stop, "/srv/a");
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.newest(DB, 2).state, TaskState::Pending);
+    start_backup(&mut leader, SECOND, "data", BackupMethod::Stop, "/srv/a");
+    assert!(!second_waits_after(&leader, 5_000));
+}
+
+#[test]
+fn a_backup_does_not_wait_for_a_replica_that_had_no_place_before_its_own_backup() {
+    let mut leader = with_two_replicas();
+    leader.done(Action::SetAvailability { node: SOURCE, availability: Availability::Drain });
+    leader.run_workers_after(120_000);
+    leader.run_workers_after(120_000);
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
+    advance_to(&mut leader, TransferPhase::Done);
+    assert_eq!(leader.newest(DB, 1).state, TaskState::Pending);
+    start_backup(&mut leader, SECOND, "data-2", BackupMethod::Stop, "/srv/a");
+    assert!(!second_waits_after(&leader, 0));
 }
 
 #[test]
