@@ -37,6 +37,8 @@ pub(crate) use manager::{EPOCH_MS, Manager};
 /// Time limit from the end of the last fault until the cluster has recovered. It covers the longest freeze, a full
 /// lease for each node, backoffs and rolling updates.
 const RECOVERY_LIMIT_MS: u64 = 240_000;
+/// The further time that the manual gives a backup while another replica is down.
+const REPLICA_WAIT_MS: u64 = 600_000;
 const RECOVERY_CHECK_INTERVAL_MS: u64 = 500;
 
 /// An event in simulated time.
@@ -194,13 +196,17 @@ impl World {
     }
 
     pub fn run(mut self) -> RunResult {
-        let until_ms = self.script.parameters.heal_at_ms + RECOVERY_LIMIT_MS;
+        let mut limit_ms = RECOVERY_LIMIT_MS;
         while self.checker.failure.is_none() && !self.checker.is_finished {
             let Some((at_ms, event)) = self.queue.next(&self.script) else { break };
             self.now_ms = at_ms;
-            if self.now_ms > until_ms {
+            let healed_ms = at_ms.saturating_sub(self.script.parameters.heal_at_ms);
+            if healed_ms > limit_ms && recovery::has_backup_next_to_unplaced_replica(self.committed_state()) {
+                limit_ms = RECOVERY_LIMIT_MS + REPLICA_WAIT_MS;
+            }
+            if healed_ms > limit_ms {
                 let blocker = recovery::recovery_blocker(&self).unwrap_or_else(|| "nodes are not ready".into());
-                self.fail(format!("not recovered {RECOVERY_LIMIT_MS} ms after the last fault ended: {blocker}"));
+                self.fail(format!("not recovered {limit_ms} ms after the last fault ended: {blocker}"));
                 break;
             }
             self.reseed();

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 
 use goat_core::check::check_state;
+use goat_core::model::transfer::TransferKind;
+use goat_core::model::volume::has_slot_volumes;
 use goat_core::model::{Cause, Desired, Mode, RestartCondition, Task, TaskId, TaskState, UpdateState};
 use goat_core::orchestrator::Planner;
 use goat_core::state::{Service, State};
@@ -47,6 +49,17 @@ pub(crate) fn recovery_blocker(world: &World) -> Option<String> {
         .or_else(|| state.active_transfers().find(|row| blocker(state, row).is_none()).map(|row| format!("{row:?}")))
         .or_else(|| leftover_process(world))
         .or_else(|| super::fencing::unconfirmed_task(world))
+}
+
+/// Whether a backup may wait for a replica that has a volume of its own, and no node.
+pub(crate) fn has_backup_next_to_unplaced_replica(state: &State) -> bool {
+    let backups = state.active_transfers().filter(|row| row.work.kind() == TransferKind::Backup);
+    let mut services =
+        backups.flat_map(|row| state.tasks_stopped_by(row)).filter_map(|task| state.service(task.service));
+    services.any(|service| {
+        has_slot_volumes(&service.spec)
+            && state.tasks_of_service(service.id).any(|task| task.state == TaskState::Pending)
+    })
 }
 
 fn service_blocker(world: &World, state: &State, service: &Service) -> Option<String> {
