@@ -119,6 +119,11 @@ check_secrets() {
 }
 
 check_logout() {
+    prints 'b false' busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager RemoveIPC ||
+        fail "logind would delete sent files"
+    # A secret also outlasts the opposite choice of an operator.
+    printf '%s\n' '[Login]' RemoveIPC=yes | install -D -m 644 /dev/stdin /etc/systemd/logind.conf.d/99-own.conf
+    systemctl restart systemd-logind
     runuser --login person -c 'touch /dev/shm/of-person && loginctl show-user person' >/tmp/log || fail "logind has no session of the user"
     wait_until "RemoveIPC deletes the user's file" test ! -e /dev/shm/of-person
     check_secret_is_read "after a logout"

@@ -22,6 +22,8 @@ const NETWORK_FILES: [(&str, &str); 2] = [
     ("/etc/systemd/network/10-goat.network", include_str!("../../../deploy/network/10-goat.network")),
     ("/etc/NetworkManager/conf.d/10-goat.conf", include_str!("../../../deploy/network/10-goat.conf")),
 ];
+const LOGIND_FILE: (&str, &str) =
+    ("/etc/systemd/logind.conf.d/10-goat.conf", include_str!("../../../deploy/systemd/10-goat-logind.conf"));
 
 /// A program for machines.
 pub(super) struct Program {
@@ -136,8 +138,8 @@ impl Remote {
         let path = format!("/etc/systemd/system/{}.service", program.name);
         let unit = program.unit;
         let unit = unit.replace("=/usr/bin/", "=/usr/local/bin/");
-        let of_networks = NETWORK_FILES.into_iter().filter(|_| program.name == WORKER);
-        for (path, text) in of_networks.chain([(path.as_str(), unit.as_str())]) {
+        let of_worker = NETWORK_FILES.into_iter().chain([LOGIND_FILE]).filter(|_| program.name == WORKER);
+        for (path, text) in of_worker.chain([(path.as_str(), unit.as_str())]) {
             self.ssh.step(&["install_file", path], text.as_bytes()).await?;
         }
         let seconds = self.wait_timeout.as_secs().max(1).to_string();

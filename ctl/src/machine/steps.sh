@@ -139,9 +139,15 @@ join_worker() { # NAME ADDRESS MANAGER...
     [ -e $data/worker/identity.pem ] || $bin/goat-worker join --token-file - --data-dir $data/worker "$@"
 }
 
+# `systemctl reload` needs a newer systemd than that of Debian 12.
+reload_logind() {
+    [ "$(property systemd-logind ActiveState)" != active ] || systemctl kill --signal HUP systemd-logind
+}
+
 # Starts or restarts a service, and waits until a worker has found the leader.
 run_service() { # start|restart UNIT SECONDS
     systemctl daemon-reload
+    [ "$2" != goat-worker ] || reload_logind
     deadline=$(($(date +%s) + $3))
     systemctl enable --quiet "$2"
     if timeout "$3" systemctl "$1" "$2"; then
@@ -165,6 +171,8 @@ uninstall() {
     node=$(of_node node_id)
     [ -z "$node" ] || rm -rf "/dev/shm/goat-$node"
     rm -f /etc/goat/manager.toml /etc/goat/worker.toml /etc/systemd/network/10-goat.network /etc/NetworkManager/conf.d/10-goat.conf
+    rm -f /etc/systemd/logind.conf.d/10-goat.conf
+    reload_logind
     # The worker's directory comes last, since it shows to which cluster the machine belongs.
     rm -rf $data/joining $data/manager $data/worker
     systemctl daemon-reload

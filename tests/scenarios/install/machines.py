@@ -190,7 +190,10 @@ def test_a_lost_machine_loses_no_get_at_the_others_and_serves_after_its_reboot(c
 
 def test_a_machine_is_removed_and_added_again_despite_interruptions(cluster: MachineCluster) -> None:
     last = cluster.machines[2]
+    logind_settings = "systemd-analyze cat-config systemd/logind.conf"
+    assert "\nRemoveIPC=no" in last.run(logind_settings)
     cluster.shown("machine", "rm", "c")
+    assert "\nRemoveIPC=no" not in last.run(logind_settings)
     assert (
         last.run("ls -A /usr/local/bin /var/lib/goat; docker ps -q; ss -Hltn 'sport = 443'")
         == "/usr/local/bin:\n\n/var/lib/goat:\nbackups\n"
