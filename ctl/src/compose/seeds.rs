@@ -96,6 +96,17 @@ impl<'a> Seeds<'a> {
         seeds
     }
 
+    /// Returns the seed that a new mount takes over, as after a rename. Only that gives a volume its owner on another node.
+    fn inherited(&self, to: &Destination<'_>, service: &str, target: &str) -> Option<ServiceFile> {
+        let before = self.target.current.iter().find(|now| now.name == service);
+        let mut seeds = self.current(to).into_iter().map(|(_, file)| file);
+        if to.takes_files {
+            return seeds.find(|file| before.is_none() && file.target == target).cloned();
+        }
+        let is_new = before.is_none_or(|before| before.mounts.iter().all(|mount| mount.target != target));
+        seeds.next().filter(|_| is_new).map(|file| ServiceFile { target: target.into(), ..file.clone() })
+    }
+
     /// Whether a directory's files are sent. Those of one that git ignores are sent until a node has created its volume.
     fn takes_files(&self, path: &Path, to: &Destination<'_>) -> bool {
         let awaits_first_fill = || {
@@ -119,7 +130,7 @@ impl<'a> Seeds<'a> {
             .iter()
             .find(|(service, file)| *service == spec.name && file.target == mount.target)
             .map(|(_, file)| *file);
-        let kept = own.map(|file| v1::ServiceFile::from(file.clone()));
+        let kept = own.cloned().or_else(|| self.inherited(to, &spec.name, &mount.target)).map(v1::ServiceFile::from);
         if !path.exists() {
             return Ok(kept.filter(|_| !to.takes_files));
         }
@@ -154,11 +165,7 @@ impl<'a> Seeds<'a> {
         if !takes_files {
             self.warn_about_unsent_files(one, to);
             return if exists && !is_corrected {
-                // A renamed service takes the archive of an ignored directory along.
-                let inherits = to.takes_files && self.target.current.iter().all(|now| now.name != spec.name);
-                let inherited =
-                    seeds.iter().map(|(_, file)| *file).find(|file| inherits && file.target == mount.target);
-                Ok(kept.or_else(|| inherited.cloned().map(v1::ServiceFile::from)))
+                Ok(kept)
             } else {
                 Packed::default().compress(comment).map(file).map(Some)
             };

@@ -145,12 +145,7 @@ impl Comparison<'_> {
         let Some(sent) = spec.files.iter().find(|other| other.target == file.target) else {
             // A missing source becomes a volume that stands for its directory, or stays the volume that it was.
             let is_of_project = |mount: &Mount| mount.source.starts_with(&format!("{}__", self.stack.name));
-            // The archive of a data directory has only its owner.
-            let is_data = |mount: &Mount| {
-                !mount.subpath.is_empty() || mount.source.starts_with(&format!("{}__data.", self.stack.name))
-            };
-            return new_mount.is_some_and(is_of_project)
-                && old_mount.is_none_or(|old| old_mount == new_mount && !is_data(old));
+            return new_mount.is_some_and(is_of_project) && (old_mount.is_none() || old_mount == new_mount);
         };
         // An empty source is sent as an archive without files.
         let is_emptied =

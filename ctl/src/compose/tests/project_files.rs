@@ -119,6 +119,23 @@ pub(super) fn running(stack: &Stack) -> Target {
 }
 
 #[test]
+fn the_owner_of_a_data_directory_passes_to_a_renamed_service_or_target() {
+    let [with_directory, checkout] = [project_with(&[]), project_with(&[])];
+    fs::create_dir(with_directory.path().join("db")).expect("a directory");
+    let text =
+        |key: &str, target: &str| format!("name: s\nservices: {{{key}: {{image: 'a:1', volumes: ['./db:{target}']}}}}");
+    let (first, _) = load_in(with_directory.path(), &text("a", "/db"), Target::default()).expect("it is valid");
+    let [archive] = &first.services[0].spec.files[..] else { panic!("one archive has the owner") };
+    for dir in [&with_directory, &checkout] {
+        for (key, target) in [("b", "/db"), ("a", "/data")] {
+            let (stack, _) = load_in(dir.path(), &text(key, target), running(&first)).expect("it is valid");
+            let expected = goat_core::model::ServiceFile { target: target.into(), ..archive.clone() };
+            assert_eq!(stack.services[0].spec.files, [expected], "{key} {target}");
+        }
+    }
+}
+
+#[test]
 fn a_writable_directory_gets_what_git_ignores_only_on_request() {
     let rules = b"*.log\n/dist\n/data/tmp/\n";
     let dir = project_with(&[
