@@ -4,12 +4,13 @@ import itertools
 import json
 import shutil
 import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster
-from support.programs import TIMEOUT_SECONDS, expect
+from support.programs import TIMEOUT_SECONDS, environment_with, expect
 from support.projects import Project, project_cluster, service, writer, writers_in_turn
 from support.terminal import on_terminal
 from support.waiting import wait_until
@@ -113,6 +114,33 @@ def test_a_fresh_checkout_does_not_replace_sent_files(cluster: Cluster, project:
     shutil.copy(project.directory / "compose.yaml", checkout.directory)
     expect(checkout.refusal(), "/etc/certs of", "/www of", "/site.conf of", "/src of")
     assert project.inside("web", "cat /etc/certs/key /www/page /site.conf /src/code").split() == ["sent"] * 4
+    expect(project.apply(), "nothing to do")
+
+
+def test_a_fresh_checkout_gets_the_volume_that_an_import_still_fills(cluster: Cluster, project: Project) -> None:
+    project.put("saved/photo", "row\n" * 500_000)
+    archive = subprocess.check_output(["tar", "-c", "-C", project.directory / "saved", "."])
+    project.write({"web": service("./uploads:/up")})
+    command = cluster.command("volume", "import", f"{project.name}__copy.uploads", "-", "--to", "w1")
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment_with(cluster.environment)) as importing:
+        assert importing.stdin
+        importing.stdin.write(archive[:1_000_000])
+        wait_until("the import has begun", cluster.active_transfers)
+        project.apply("--detach")
+        importing.communicate(archive[1_000_000:], timeout=TIMEOUT_SECONDS)
+    assert importing.returncode == 0
+    wait_until("web runs", lambda: cluster.running(f"{project.name}-web"))
+    assert project.inside("web", "grep -c row /up/photo") == "500000"
+
+
+def test_a_later_writer_of_a_data_directory_leaves_its_owner(project: Project, directory: Path) -> None:
+    (directory / "db").mkdir()
+    project.write({"db": service("./db:/db")})
+    project.apply()
+    project.inside("db", "echo row >/db/rows && chown 999:999 /db && chmod 700 /db")
+    project.write({"db": service("./db:/db"), "tool": service("./db:/data")})
+    project.apply()
+    assert project.inside("tool", "stat -c %u:%a /data") == "999:700"
     expect(project.apply(), "nothing to do")
 
 

@@ -8,9 +8,12 @@ use goat_compose_file::{Error, Invocation, Project, text};
 use goat_core::codec::SAFETY_FORMAT;
 use goat_core::model::ServiceSpec;
 use goat_core::service_restore::CurrentService;
+use goat_proto::v1::ListTransfersRequest;
+use tonic::Code;
 
 use super::default_network;
 use crate::cli::ApplyArgs;
+use crate::client::TransfersClient;
 use crate::cmd::restore::current_services;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
@@ -69,7 +72,7 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
     })
 }
 
-/// Returns the volumes that nodes have for the stack's new directories. Another cluster may have chosen the other one of their two names.
+/// Returns the volumes that nodes have or are getting for the stack's new directories. Another cluster may have chosen the other one of their two names.
 async fn unrecorded_directories(
     context: &CommandContext,
     stack: &Stack,
@@ -80,13 +83,18 @@ async fn unrecorded_directories(
     if names.is_empty() {
         return Ok(Vec::new());
     }
-    let found = super::data::locate(&context.client, &names.iter().collect()).await?;
+    // The nodes are asked afterwards, since a restore can end in between.
+    let mut found = volumes_in_transfer(context).await?;
+    found.extend(super::data::locate(&context.client, &names.iter().collect()).await?.into_iter().map(|it| it.name));
     // If both exist, the checkout decides.
-    Ok(names
-        .chunks(2)
-        .filter_map(|pair| pair.iter().find(|name| found.iter().any(|it| it.name == **name)))
-        .cloned()
-        .collect())
+    Ok(names.chunks(2).filter_map(|pair| pair.iter().find(|name| found.contains(*name))).cloned().collect())
+}
+
+async fn volumes_in_transfer(context: &CommandContext) -> Result<BTreeSet<String>, Failure> {
+    let request = ListTransfersRequest::default();
+    let reply = context.client.unary_unless(&[Code::Unimplemented], request, TransfersClient::list_transfers).await?;
+    let transfers = reply.unwrap_or_default().transfers.into_iter();
+    Ok(transfers.filter(|it| !matches!(&*it.phase, "done" | "failed")).flat_map(|it| it.volumes).collect())
 }
 
 fn invocation(args: &ApplyArgs) -> Result<Invocation, Failure> {
