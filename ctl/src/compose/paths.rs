@@ -21,7 +21,7 @@ use goat_proto::v1;
 
 use self::other_volumes::{
     warn_about_data_elsewhere, warn_about_hidden_part, warn_about_inner_volumes, warn_about_later_files,
-    warn_about_unused_volume,
+    warn_about_unselected_parts, warn_about_unused_volume,
 };
 use self::views::{View, below, targets_of, views_of};
 use super::archive::{self, Access, Covered, Selection};
@@ -295,6 +295,7 @@ pub fn resolve(drafts: &mut [PartialService<'_>], root: &Field<'_>, context: &Co
     let volumes: Vec<(&String, &ProjectPath<'_>)> = volumes.collect();
     volumes.iter().for_each(|(name, one)| warn_about_unused_volume(name, one, context));
     kinds.values().for_each(|(kind, one)| warn_about_data_elsewhere(kind, one, drafts, context));
+    kinds.values().for_each(|(kind, one)| warn_about_unselected_parts(kind, one, context, &ignored));
     volumes.iter().for_each(|(name, one)| warn_about_inner_volumes(name, one, &volumes, context));
     drafts.iter_mut().for_each(|draft| add_inner_volumes(draft, &volumes, context));
     let layout = Layout { views: views_of(drafts, &kinds, &ignored), kinds: &kinds };

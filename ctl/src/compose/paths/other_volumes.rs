@@ -4,8 +4,9 @@ use std::path::Path;
 
 use goat_core::model::ServiceSpec;
 
-use super::{Kind, has_outer_writer, is_mounted, is_sent_read_only, is_settings, volume_names};
+use super::{Kind, has_outer_writer, is_mounted, is_sent_read_only, is_settings, unselected_parts, volume_names};
 use crate::compose::field::Field;
+use crate::compose::ignored::Ignored;
 use crate::compose::seeds::import_hint;
 use crate::compose::service::PartialService;
 use crate::compose::volumes::ProjectPath;
@@ -110,5 +111,24 @@ pub(super) fn warn_about_later_files(one: &ProjectPath<'_>, volume: &str) {
             "the files in {relative} are not sent, since it had none when its volume was created; to bring them, use {}",
             import_hint(volume, relative)
         ));
+    }
+}
+
+pub(super) fn warn_about_unselected_parts(
+    kind: &Kind,
+    one: &ProjectPath<'_>,
+    context: &Context<'_>,
+    ignored: &Ignored<'_>,
+) {
+    let Kind::Copy(volume) = kind else { return };
+    for part in unselected_parts(volume, context) {
+        if archive::has_files(&one.path.join(&part), Some(ignored)) {
+            one.field.warn(format!(
+                "the files in {}/{} are not sent, since a service outside of this file writes there; an `apply` after the removal \
+                 of that service sends them",
+                one.relative,
+                part.display()
+            ));
+        }
     }
 }

@@ -292,8 +292,9 @@ fn local_files_do_not_reach_the_directory_of_a_service_that_is_not_selected() {
     fs::create_dir(dir.path().join("d/db")).and_then(|()| fs::write(dir.path().join("d/db/wal"), "b")).expect("a file");
     let current = first.services.into_iter().map(|it| it.spec).collect();
     let data = first.directories.into_keys().collect();
-    let (stack, _) =
+    let (stack, warnings) =
         load_in(dir.path(), outer, Target { current, data, has_subpaths: true, ..Target::default() }).expect("valid");
+    assert!(warnings.concat().contains("the files in d/db are not sent"), "{warnings:?}");
     assert_eq!(Vec::from_iter(stack.sent_directories[0].files.keys()), [Path::new("conf"), Path::new("db")]);
 }
 
