@@ -67,6 +67,20 @@ def test_an_import_gets_no_files_of_an_ignored_directory(project: Project, names
     assert project.inside("db", "ls /data").split() == names
 
 
+@pytest.mark.parametrize(("ignored", "left"), [("data/", [".goat-files"]), ("*.db", [])])
+def test_an_import_empties_a_volume_after_another_import(project: Project, ignored: str, left: list[str]) -> None:
+    project.define(db=service("./data:/data"))
+    write_ignored_data(project, "app.db")
+    project.write(".gitignore", ignored)
+    project.apply()
+    project.write("full/app.db", "newer")
+    (project.directory / "empty").mkdir()
+    for source in ("full", "empty"):
+        words = ["volume", "import", "app__copy.data", project.directory / source, "--force", "--monitor", "0"]
+        project.cluster.goatctl(*words)
+    assert project.inside("db", "ls -A /data").split() == left
+
+
 @pytest.mark.parametrize("way", ["import", pytest.param("restore", marks=pytest.mark.requires("restic"))])
 def test_the_data_of_an_earlier_first_fill_gets_no_files_of_a_later_one(project: Project, way: str) -> None:
     cluster, volume = project.cluster, "app__copy.data"

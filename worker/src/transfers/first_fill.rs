@@ -7,23 +7,27 @@ use std::path::Path;
 
 use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 
-pub(super) fn has_list(dir: &Path) -> bool {
-    dir.join(SENT_FILES_LIST).symlink_metadata().is_ok()
+/// The empty list of a volume that has never got sent files, and that of one whose data has replaced some.
+const WITHOUT_SENT_FILES: &str = "{}";
+const AFTER_SENT_FILES: &str = r#"{".goat-files":""}"#;
+
+pub(super) fn has_got_files(dir: &Path) -> bool {
+    dir.join(SENT_FILES_LIST).symlink_metadata().is_ok_and(|list| list.len() != WITHOUT_SENT_FILES.len() as u64)
 }
 
 /// Makes the list of sent files say that the next task must not add the files that are meant for a new volume.
-pub(super) fn mark_as_filled(dir: &Path, had_list: bool) -> io::Result<()> {
-    if has_list(dir) {
+pub(super) fn mark_as_filled(dir: &Path, had_files: bool) -> io::Result<()> {
+    if dir.join(SENT_FILES_LIST).symlink_metadata().is_ok() {
         return end_first_fill(&dir.join(SENT_FILES_LIST));
     }
-    // A database that has never had a list may refuse a directory with nothing else.
-    if !had_list && dir.read_dir()?.next().is_none() {
+    // A database may refuse a directory with nothing but a list.
+    if !had_files && dir.read_dir()?.next().is_none() {
         return Ok(());
     }
     let root = dir.metadata()?;
     let mut list = std::fs::File::create_new(dir.join(SENT_FILES_LIST))?;
     std::os::unix::fs::fchown(&list, Some(root.uid()), Some(root.gid()))?;
-    list.write_all(b"{}")?;
+    list.write_all(if had_files { AFTER_SENT_FILES } else { WITHOUT_SENT_FILES }.as_bytes())?;
     list.sync_all()
 }
 

@@ -12,7 +12,7 @@ use goat_tree_copy::Tree;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::first_fill::{has_list, mark_as_filled};
+use super::first_fill::{has_got_files, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
 use super::{file_search, inner_mounts, subpaths, tar};
@@ -87,7 +87,7 @@ async fn receive(
     dir: &Path,
 ) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
-    let had_list = replaced.as_deref().is_some_and(has_list);
+    let had_files = replaced.as_deref().is_some_and(has_got_files);
     let earlier_owner = replaced.as_deref().and_then(|dir| dir.metadata().ok()).map(|root| (root.uid(), root.gid()));
     let root = dir.to_owned();
     let tree = blocking(move || {
@@ -135,7 +135,7 @@ async fn receive(
     inner_mounts::add_mount_points(job, name, dir).await?;
     if name.contains(COPY_INFIX) {
         let root = dir.to_owned();
-        blocking(move || Ok(mark_as_filled(&root, had_list)?)).await?;
+        blocking(move || Ok(mark_as_filled(&root, had_files)?)).await?;
     }
     blocking(move || Ok(tree.sync()?)).await
 }
