@@ -204,6 +204,22 @@ impl Catalogue {
         ))
     }
 
+    /// Refuses a backup that nobody has named, if a cluster has gone on with other data since. The wanted life may be that of an old
+    /// disk or of an old snapshot. Agents without lives also save a volume that has started empty.
+    pub fn check_skips_no_later_life(&self, chosen: &StoredBackup, wanted: Wanted<'_>) -> Result<(), String> {
+        let is_continuation = |other: &&StoredBackup| {
+            ![chosen.life, LifeId::ADOPTED].contains(&other.life)
+                && [&chosen.cluster, wanted.cluster].contains(&&*other.cluster)
+        };
+        let later = self.0.iter().skip_while(|other| other.id != chosen.id).filter(is_continuation).last();
+        let Some(later) = later.filter(|_| wanted.id.is_empty()) else { return Ok(()) };
+        Err(format!(
+            "the last known data of {} has the backup {:.8} of {:.16}, but {:.8} of {:.16} is newer, and has other data; choose one \
+             with --backup",
+            wanted.volume, chosen.id, chosen.time, later.id, later.time
+        ))
+    }
+
     /// Returns the warning about the restore of a doubtful dump, which names the last sound one.
     pub fn doubt_about(&self, chosen: &StoredBackup) -> Option<String> {
         if !chosen.is_doubtful {

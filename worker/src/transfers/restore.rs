@@ -57,6 +57,7 @@ pub(super) async fn run(
             }
             backup.check_life(wanted).map_err(Error::permanent)?;
         }
+        catalogue.check_skips_no_later_life(&backup, wanted).map_err(Error::permanent)?;
         for text in [catalogue.doubt_about(&backup), catalogue.remark_on(&backup, wanted)].into_iter().flatten() {
             job.warn(&text);
         }

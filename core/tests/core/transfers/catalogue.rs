@@ -148,6 +148,23 @@ fn an_earlier_life_does_not_replace_one_with_a_later_backup_unasked() {
 }
 
 #[test]
+fn a_restore_skips_no_later_life_unless_a_rehearsal_has_saved_it() {
+    let old = backup("2027-01-01T03", 100);
+    let wanted = Wanted { volume: "data", id: "", cluster: "new", life: Some(FIRST), is_dump: false };
+    for (cluster, life, is_refused) in [
+        (&*old.cluster, SECOND, true),
+        ("new", SECOND, true),
+        ("rehearsal", SECOND, false),
+        (&*old.cluster, LifeId::ADOPTED, false),
+    ] {
+        let later = StoredBackup { life, cluster: cluster.into(), ..backup("2027-01-02T03", 100) };
+        let catalogue = Catalogue(vec![old.clone(), later]);
+        assert_eq!(catalogue.check_skips_no_later_life(&old, wanted).is_err(), is_refused, "{cluster} {life}");
+        assert_eq!(catalogue.check_skips_no_later_life(&old, Wanted { id: "2027-01-01", ..wanted }), Ok(()));
+    }
+}
+
+#[test]
 fn another_method_does_not_get_emptied_data_past_the_comparison() {
     let dump = |time, size_bytes| StoredBackup { is_dump: true, ..backup(time, size_bytes) };
     let files = ["2027-01-01T03", "2027-01-01T04"].map(|time| backup(time, 500));
