@@ -375,3 +375,22 @@ fn a_restore_chooses_a_node_that_the_services_of_linked_volumes_allow() {
         assert_eq!(restore_target(&leader.state, "data", None), Ok(NodeId::from_bits(expected)));
     }
 }
+
+#[test]
+fn a_restore_follows_the_constraint_of_an_update_that_waits_for_it() {
+    let mut pinned = mounting("data", 1);
+    pinned.placement.constraints = vec![on_node("w1")];
+    let mut leader = running(pinned);
+    leader.done(crate::files::create("password", 9));
+    lose(&mut leader, SOURCE);
+    leader.update(DB, |spec| {
+        spec.placement.constraints = vec![on_node("w2")];
+        spec.image = "app:2".into();
+    });
+    leader.run_workers();
+    leader.done(Action::ChangeTransfers(forced_restore(&leader, None).expect("the new constraint allows w2")));
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers_for(60_000, 10_000);
+    assert_eq!(leader.picture(DB), ["1 running w2"]);
+    assert_eq!(leader.state.current_update(DB), None);
+}
