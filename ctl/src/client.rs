@@ -51,6 +51,8 @@ pub use retry::{is_connection_lost, retry_reason};
 
 /// Timeout of the last read of a command that the user has interrupted.
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that a manager needs to describe the others while the machine of one is off. It waits 2.5 s for that one.
+const SURVEY_TIME: Duration = Duration::from_secs(3);
 const BACKOFF: Backoff = Backoff::new(80, 1_500);
 
 pub type Control = ControlClient<Channel>;
@@ -251,7 +253,8 @@ impl Client {
         let started = Instant::now();
         let deadline = started + within;
         // Limit each attempt, so that an unresponsive manager leaves time for the others.
-        let share = (within / self.addresses.len() as u32).max(NEXT_MANAGER_AFTER);
+        let least = if within >= NEXT_MANAGER_AFTER + SURVEY_TIME { SURVEY_TIME } else { NEXT_MANAGER_AFTER };
+        let share = (within / self.addresses.len() as u32).max(least);
         let mut reasons: Vec<Option<String>> = vec![None; self.addresses.len()];
         let (mut attempts, mut backoff, mut is_any_reached) = (Attempts::new(), BACKOFF, false);
         let mut is_any_locked = false;

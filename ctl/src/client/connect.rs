@@ -170,6 +170,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_manager_gets_the_time_to_wait_for_one_whose_machine_is_off() {
+        for (managers, seconds) in [(3, 4), (5, 10), (7, 10)] {
+            let network = Network::with_backend(Arc::new(SlowNetwork::default()));
+            let addresses = Vec::from_iter((1..=managers).map(|number| format!("10.0.0.{number}:{number}"))).join(",");
+            let within = Duration::from_secs(seconds);
+            let transport = Transport::plaintext().with_network(network);
+            let client = Client::new(addresses.parse().expect("they are valid"), transport, within);
+            let survey = async |_, _| {
+                let _ = timeout(Duration::from_millis(2_600), pending::<()>()).await;
+                Ok(Response::new(()))
+            };
+            assert_eq!(client.try_managers(within, survey).await, Ok(()), "{managers} managers");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_manager_that_does_not_respond_delays_a_request_by_a_second() {
         let (took, manager) = answer_of("10.0.0.1:1,10.0.0.2:2").await;
         assert_eq!((took.as_millis() / 100, manager.as_str()), (10, "10.0.0.2:2"));
