@@ -12,7 +12,7 @@ use goat_tree_copy::Tree;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
-use super::first_fill::{has_got_files, mark_as_filled};
+use super::first_fill::{is_offered_files, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
 use super::{file_search, inner_mounts, subpaths, tar};
@@ -87,7 +87,7 @@ async fn receive(
     dir: &Path,
 ) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
-    let had_files = replaced.as_deref().is_some_and(has_got_files);
+    let had_files = replaced.as_deref().is_some_and(is_offered_files);
     let earlier_owner = replaced.as_deref().and_then(|dir| dir.metadata().ok()).map(|root| (root.uid(), root.gid()));
     let root = dir.to_owned();
     let tree = blocking(move || {

@@ -155,6 +155,8 @@ pub(super) struct Seed {
     pub intent: Intent,
     /// Whether the files are only meant for a new volume.
     pub is_first_fill: bool,
+    /// Whether the archive has more than the directory itself, even if none of that is meant for this volume.
+    pub has_files: bool,
     /// Whether an update brings them in place of other files. They may equal earlier ones, and still take nothing back.
     pub is_update: bool,
     /// Whether they are only the paths that a volume with later files has never received.
@@ -208,6 +210,7 @@ impl Seed {
         let volume = mount.map(|mount| request.source_of(mount)).unwrap_or_default();
         Ok(Self {
             revision: Revision::new(Some(name), &hashes_of(&nodes_of(&entries))),
+            has_files: entries.len() > 1,
             entries,
             intent,
             is_first_fill,
@@ -358,6 +361,9 @@ pub(super) struct List {
     /// An import or a restore removes this key.
     #[serde(default)]
     is_first_fill: bool,
+    /// Whether a task has come with files. Only then does an import without files leave a list.
+    #[serde(default)]
+    was_offered_files: bool,
 }
 
 impl List {
@@ -496,6 +502,7 @@ impl List {
         }
         let mut next =
             Self { revision: seed.revision.clone(), open: None, is_first_fill: seed.is_first_fill, ..self.clone() };
+        next.was_offered_files |= seed.has_files;
         if self.revision != seed.revision {
             next.kept.clear();
             next.left.clear();
