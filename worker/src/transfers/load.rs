@@ -5,6 +5,7 @@
 mod open_files;
 mod redis;
 
+use std::io::SeekFrom;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::pin;
@@ -16,7 +17,7 @@ use goat_core::model::LifeId;
 use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 use super::entrypoint::initialized_task;
 use super::job::{Error, Job, blocking};
@@ -29,6 +30,7 @@ use crate::task::TaskMeta;
 const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)""#;
 const COUNT_PREFIX: &str = "goat-unread ";
 const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
+const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01";
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 /// Time to write that padding after the end of the command.
@@ -149,7 +151,29 @@ async fn pass(
     }
     let dump_bytes =
         written.map_err(|error| Error::permanent(format!("the load command has not read the whole dump: {error}")))?;
-    if has_count { check_count(&output.tail(), dump_bytes) } else { Ok(()) }
+    if has_count {
+        check_count(&output.tail(), dump_bytes)?;
+    }
+    if reads_one_archive(&command_line) && ends_with_further_archive(&mut dump, dump_bytes).await? {
+        return Err(Error::permanent(
+            "the dump has several archives of pg_dump, and pg_restore has loaded only the first; back up several databases with \
+             pg_dumpall, or add `&& cat >/dev/null` to the script if the first is enough",
+        ));
+    }
+    Ok(())
+}
+
+fn reads_one_archive(command_line: &str) -> bool {
+    let calls = pg_restore::calls(&[command_line.to_owned()]);
+    matches!(&calls[..], [call] if Path::new(&call.program).ends_with("pg_restore")) && !command_line.contains("cat >")
+}
+
+/// Whether another archive begins in the part of a dump that may pass for padding, or that a program reads ahead.
+async fn ends_with_further_archive(dump: &mut tokio::fs::File, dump_bytes: u64) -> std::io::Result<bool> {
+    dump.seek(SeekFrom::Start(dump_bytes.saturating_sub(2 * MAX_UNREAD_BYTES).max(1))).await?;
+    let mut end = Vec::new();
+    dump.read_to_end(&mut end).await?;
+    Ok(end.windows(START_OF_POSTGRES_ARCHIVE.len()).any(|bytes| bytes == START_OF_POSTGRES_ARCHIVE))
 }
 
 /// Whether pg_restore has written its SQL to the output or a file, and nothing in the command may have executed it too, as `psql -a` does.
@@ -204,6 +228,20 @@ mod tests {
         let is_read = |output: &str, dump_bytes| check_count(output, dump_bytes).is_ok();
         assert!(is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240));
         assert!(!is_read("goat-unread 10", 10) && !is_read("goat-unread 900000", 1_000_000));
+    }
+
+    #[tokio::test]
+    async fn a_second_archive_does_not_pass_for_padding() {
+        let archive = [START_OF_POSTGRES_ARCHIVE, &[7; 5_000]].concat();
+        for count in [1, 2] {
+            let mut dump = tokio::fs::File::from(tempfile::tempfile().expect("a temporary file"));
+            let data = archive.repeat(count);
+            dump.write_all(&data).await.expect("there is space");
+            assert_eq!(ends_with_further_archive(&mut dump, data.len() as u64).await.ok(), Some(count == 2));
+        }
+        assert!(
+            reads_one_archive("pg_restore -d app") && !reads_one_archive("sh -c pg_restore -d app && cat >/dev/null")
+        );
     }
 
     #[test]
