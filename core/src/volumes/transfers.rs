@@ -182,8 +182,12 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
         // A task that waits for its volume keeps its spec until the update can start a successor.
         let is_outdated = task.state == TaskState::Pending && state.current_update(task.service).is_some();
         let next_spec = state.service(task.service).filter(|_| is_outdated).map(|service| &*service.spec);
-        let mut place = |spec| scheduler.place(task, spec, &RecentFailures::default());
-        if let Err(counts) = place(spec).or_else(|counts| next_spec.map_or(Err(counts), place)) {
+        let mut place = |task, spec| scheduler.place(task, spec, &RecentFailures::default());
+        let placed = match (place(task, spec), next_spec) {
+            (Err(_), Some(next_spec)) => place(state.successor_of(task).unwrap_or(task), next_spec),
+            (placed, _) => placed,
+        };
+        if let Err(counts) = placed {
             let reason = counts.iter().find(|count| count.filter != "volume").map_or("", |count| &count.text);
             return Err(format!(
                 "{name} cannot run on {}, which is among the nodes that are rejected: {reason}",

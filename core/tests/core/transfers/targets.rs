@@ -11,7 +11,7 @@ use goat_core::volumes::transfers::MoveRequest;
 
 use super::backups::{follow_schedule, hourly, restore, scheduled, store, with_schedule};
 use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running, start_move, with_logs};
-use crate::support::{Leader, Registration, on_node};
+use crate::support::{Leader, Registration, on_node, tcp};
 use crate::volumes::mounting;
 
 fn forced_move(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
@@ -393,4 +393,19 @@ fn a_restore_follows_the_constraint_of_an_update_that_waits_for_it() {
     leader.run_workers_for(60_000, 10_000);
     assert_eq!(leader.picture(DB), ["1 running w2"]);
     assert_eq!(leader.state.current_update(DB), None);
+}
+
+#[test]
+fn a_restore_follows_the_port_of_an_update_that_waits_for_it() {
+    let mut leader = running(ServiceSpec { ports: vec![tcp(8080)], ..mounting("data", 1) });
+    leader.done(crate::files::create("password", 9));
+    leader.start(2, ServiceSpec { ports: vec![tcp(8080)], ..crate::support::spec("other", 1) });
+    lose(&mut leader, SOURCE);
+    assert!(forced_restore(&leader, None).is_err_and(|text| text.contains("8080")));
+    leader.update(DB, |spec| spec.ports = vec![tcp(8081)]);
+    leader.run_workers();
+    leader.done(Action::ChangeTransfers(forced_restore(&leader, None).expect("the new port is free")));
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers_for(60_000, 10_000);
+    assert_eq!(leader.picture(DB), ["1 running w2"]);
 }
