@@ -7,6 +7,7 @@ use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 
+use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
 
 const DEFAULT_MODE: u32 = 0o444;
@@ -29,9 +30,17 @@ pub struct FileFlags {
 
 impl FileFlags {
     pub fn apply(self, spec: &mut v1::ServiceSpec) {
+        let prefix = spec.labels.get(STACK_LABEL).map(|stack| format!("{stack}."));
+        // `apply` stores the mounted files of a project as secrets.
+        let is_sent = |file: &v1::ServiceFile| {
+            file.kind == FileKind::Secret.wire_name()
+                && !file.target.starts_with("/run/secrets/")
+                && prefix.as_ref().is_some_and(|prefix| file.name.starts_with(prefix))
+        };
         for given in [self.secret, self.config] {
             if let Some(first) = given.first() {
-                spec.files.retain(|file| file.kind != first.kind || file.is_variable);
+                let stays = |file: &v1::ServiceFile| is_sent(file) && given.iter().all(|it| it.target != file.target);
+                spec.files.retain(|file| file.kind != first.kind || file.is_variable || stays(file));
                 spec.files.extend(given);
             }
         }
@@ -145,6 +154,18 @@ mod tests {
         assert_eq!(parse(FileKind::Config, "site.conf").map(|file| file.target), Ok("/site.conf".into()));
         assert_eq!(parse(FileKind::Config, "src=a,target=/etc/a,uid=33").map(|file| file.user_id), Ok(33));
         assert!(read("target=/a").is_err() && read("source=a,mode=9").is_err() && read("source=a,x=1").is_err());
+    }
+
+    #[test]
+    fn new_secrets_leave_the_files_of_a_project() {
+        let file = |text| parse(FileKind::Secret, text).expect("it is valid");
+        let [page, settings] = ["source=shop.html,target=/html", "source=shop.conf,target=/conf"].map(file);
+        let labels = [(STACK_LABEL.to_owned(), "shop".to_owned())].into();
+        let mut spec =
+            v1::ServiceSpec { files: vec![page.clone(), settings, file("shop.key")], labels, ..Default::default() };
+        let given = file("source=other,target=/conf");
+        FileFlags { secret: vec![given.clone()], ..FileFlags::default() }.apply(&mut spec);
+        assert_eq!(spec.files, [page, given]);
     }
 
     #[test]
