@@ -144,6 +144,16 @@ def test_a_later_writer_of_a_data_directory_leaves_its_owner(project: Project, d
     expect(project.apply(), "nothing to do")
 
 
+def test_a_reader_of_a_data_directory_gets_a_file_inside_it(project: Project) -> None:
+    project.put("robots.txt", "none")
+    services = {"app": service("./public:/p")}
+    project.write(services)
+    project.apply()
+    project.write(services | {"www": service("./public:/p:ro", "./robots.txt:/p/robots.txt")})
+    project.apply()
+    assert project.inside("www", "cat /p/robots.txt") == "none"
+
+
 def test_a_deployer_is_checked_alike(cluster: Cluster, project: Project) -> None:
     deployer = cluster.issue_client("ci", "--role", "deployer", "--stack", project.name)
     project.write({"db": service("data:/data")}, volumes={"data": {}})
