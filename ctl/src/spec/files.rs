@@ -3,11 +3,11 @@
 use std::io::{self, Read};
 
 use clap::Args;
+use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::{FileKind, MAX_FILE_BYTES};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
 
-use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
 
 const DEFAULT_MODE: u32 = 0o444;
