@@ -149,6 +149,7 @@ def test_a_reader_of_a_data_directory_gets_a_file_inside_it(project: Project) ->
     services = {"app": service("./public:/p")}
     project.write(services)
     project.apply()
+    project.inside("app", "echo page >/p/index")
     project.write(services | {"www": service("./public:/p:ro", "./robots.txt:/p/robots.txt")})
     project.apply()
     assert project.inside("www", "cat /p/robots.txt") == "none"
