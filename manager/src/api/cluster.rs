@@ -19,6 +19,7 @@ use super::{Control, lookup, node_warnings, read_info, service_warnings};
 use crate::raft::failover::leader_transfer;
 use crate::raft::machine::replicated_clock;
 use crate::raft::reads;
+use crate::raft::transport::peers::fetch_progress;
 use crate::security::requester::{self, RequestContext};
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -157,8 +158,10 @@ pub(super) async fn transfer_leader(
             if !member.is_voter {
                 return Err(Status::failed_precondition(format!("{} is a learner and cannot lead", member.name)));
             }
-            // The attempt would cost an election.
-            if group.unreachable_peers().iter().any(|peer| peer.id == member.id) {
+            // The attempt would cost an election. The manager may have ended since its last heartbeat.
+            let is_missed = group.unreachable_peers().iter().any(|peer| peer.id == member.id);
+            let is_other = member.id != group.id();
+            if is_missed || (is_other && fetch_progress(group.peers(), group.id(), &member.address).await.is_none()) {
                 return Err(Status::unavailable(format!("{} does not answer and cannot lead", member.name)));
             }
             member.id

@@ -51,7 +51,6 @@ fn leadership_is_not_offered_to_a_manager_that_is_down() {
     let before = cluster.json("status");
     let down = if before["leader"] == "m2" { "m3" } else { "m2" };
     cluster.testcluster(&format!("kill {down}"));
-    until("the leader misses it", || cluster.list("manager ls").iter().any(|peer| peer["reachable"] == false));
     let transfer = cluster.run(&format!("--timeout 2s operator raft transfer-leader --to {down}"));
     assert!(transfer.code != 0 && transfer.err.contains("does not answer and cannot lead"), "{}", transfer.err);
     cluster.ok("run --name web --driver process /bin/sleep 1000");
