@@ -11,6 +11,7 @@ use goat_proto::v1;
 use crate::exit::Failure;
 
 const DEFAULT_MODE: u32 = 0o444;
+const SECRETS_DIR: &str = "/run/secrets/";
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Secrets and configs")]
@@ -34,7 +35,7 @@ impl FileFlags {
         // `apply` stores the mounted files of a project as secrets.
         let is_sent = |file: &v1::ServiceFile| {
             file.kind == FileKind::Secret.wire_name()
-                && !file.target.starts_with("/run/secrets/")
+                && !file.target.starts_with(SECRETS_DIR)
                 && prefix.as_ref().is_some_and(|prefix| file.name.starts_with(prefix))
         };
         for given in [self.secret, self.config] {
@@ -127,7 +128,7 @@ pub fn parse(kind: FileKind, text: &str) -> Result<v1::ServiceFile, String> {
     }
     if !file.target.starts_with('/') {
         let dir = match kind {
-            FileKind::Secret => "/run/secrets/",
+            FileKind::Secret => SECRETS_DIR,
             _ => "/",
         };
         file.target.insert_str(0, dir);

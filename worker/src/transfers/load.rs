@@ -163,9 +163,14 @@ async fn pass(
     Ok(())
 }
 
+/// A script with a similar name may do anything with its options and its input.
+fn is_pg_restore(call: &pg_restore::Call) -> bool {
+    Path::new(&call.program).ends_with("pg_restore")
+}
+
 fn reads_one_archive(command_line: &str) -> bool {
     let calls = pg_restore::calls(&[command_line.to_owned()]);
-    matches!(&calls[..], [call] if Path::new(&call.program).ends_with("pg_restore")) && !command_line.contains("cat >")
+    matches!(&calls[..], [call] if is_pg_restore(call)) && !command_line.contains("cat >")
 }
 
 /// Whether another archive begins in the part of a dump that may pass for padding, or that a program reads ahead.
@@ -180,10 +185,7 @@ async fn ends_with_further_archive(dump: &mut tokio::fs::File, dump_bytes: u64) 
 fn has_only_printed(command_line: &str, output: &str) -> bool {
     let may_have_client = command_line.contains("psql") || command_line.contains(['|', '&', ';', '\n']);
     let calls = pg_restore::calls(&[command_line.to_owned()]);
-    // In a script with a similar name, `-f` may mean anything.
-    let prints = calls
-        .iter()
-        .any(|call| Path::new(&call.program).ends_with("pg_restore") && (call.has("file") || call.has("list")));
+    let prints = calls.iter().any(|call| is_pg_restore(call) && (call.has("file") || call.has("list")));
     command_line.contains("pg_restore") && !may_have_client && (prints || output.contains(END_OF_POSTGRES_DUMP))
 }
 

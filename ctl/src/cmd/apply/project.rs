@@ -15,6 +15,7 @@ use super::default_network;
 use crate::cli::ApplyArgs;
 use crate::client::TransfersClient;
 use crate::cmd::restore::current_services;
+use crate::cmd::volume::transfer;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::compose::{
@@ -94,7 +95,7 @@ async fn volumes_in_transfer(context: &CommandContext) -> Result<BTreeSet<String
     let request = ListTransfersRequest::default();
     let reply = context.client.unary_unless(&[Code::Unimplemented], request, TransfersClient::list_transfers).await?;
     let transfers = reply.unwrap_or_default().transfers.into_iter();
-    Ok(transfers.filter(|it| !matches!(&*it.phase, "done" | "failed")).flat_map(|it| it.volumes).collect())
+    Ok(transfers.filter(transfer::is_active).flat_map(|it| it.volumes).collect())
 }
 
 fn invocation(args: &ApplyArgs) -> Result<Invocation, Failure> {

@@ -337,7 +337,7 @@ async fn check_moves_off(context: &CommandContext, node: &str, node_name: &str) 
     }
 }
 
-fn is_active(transfer: &Transfer) -> bool {
+pub fn is_active(transfer: &Transfer) -> bool {
     !matches!(transfer.phase.as_str(), "done" | "failed")
 }
 
