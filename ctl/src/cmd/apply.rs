@@ -38,6 +38,7 @@ use super::network;
 use super::restore::current_services;
 use super::what_if::Preview;
 use crate::cli::{ApplyArgs, ResolveImages};
+use crate::cmd::volume::transfer;
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, plan};
 use crate::compose::{Stack, StackService, archive_at};
@@ -119,6 +120,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     if !is_quiet && !context.out.is_json() {
         describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
     }
+    warn_about_restores(context, &stack, &planned).await;
     let renames = rename_rollback::Renames::find(context, &planned, &current, &additions, &args).await?;
     if args.dry_run {
         return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
@@ -152,6 +154,15 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     }
     let hint = format!("{} services were changed; repeat the command", progress.applied.len());
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
+}
+
+/// Warns if a service that runs once is about to do so on data that is being replaced.
+async fn warn_about_restores(context: &CommandContext, stack: &Stack, planned: &[PlannedService]) {
+    let mut changed = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref());
+    if changed.any(|spec| spec.runs_once()) {
+        let names = Vec::from_iter(stack.services.iter().map(|service| &service.spec.name));
+        transfer::warn_before_steps(context, &names).await;
+    }
 }
 
 /// Gives the stack the names of its files in the cluster. Returns those that must be sent.

@@ -119,6 +119,19 @@ def test_a_restore_names_the_step_that_its_files_may_lack(cluster: Cluster, proj
     wait_until("the step has run", lambda: "migrated" in project.inside("db", "ls /data"))
 
 
+def test_a_step_that_runs_during_a_restore_is_named_by_both_commands(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    load = "sh -c 'touch /data/waits; until [ -e /data/go ]; do sleep 0.1; done; cat >/data/db'"
+    cluster.goatctl(*backup(directory / "store", "--dump", "cat /data/db", "--load", load))
+    with cluster.in_background("volume", "restore", "data", "--force", *NOW, log=directory / "restore.log") as restore:
+        wait_until("the load has begun", (cluster.files("data") / "waits").exists)
+        project.write({"db": service("data:/data"), "web": service(pre_start=[{"command": ["true"]}])}, volumes=VOLUMES)
+        expect(project.apply(), "the load of data has not ended")
+        project.inside("db", "touch /data/go")
+        assert restore.wait(60) == 0
+    expect((directory / "restore.log").read_text(), "shop-web-pre-start-1 has completed during the load")
+
+
 def test_no_import_goes_into_a_local_twin_of_a_volume_on_a_server(cluster: Cluster, directory: Path) -> None:
     mount = "type=volume,source=data,target=/data,volume-opt=type=nfs,volume-opt=device=:/export"
     cluster.create_container_service("db", ":", "--mount", mount, "--replicas", 0)

@@ -1,9 +1,9 @@
 //! The services that have prepared a volume once, and whose work is gone when it gets other data. The steps of `pre_start` run again
 //! for the dump of a lost volume. Otherwise the user decides: a migration may be the reason for a restore.
 
-use goat_core::model::{RestartCondition, ServiceId, TaskState};
+use goat_core::model::{RestartCondition, ServiceId, ServiceSpec, TaskState};
 use goat_core::service_restore::CurrentService;
-use goat_proto::v1::{ListTasksRequest, ServiceReply, Task, Volume};
+use goat_proto::v1::{ListTasksRequest, ServiceReply, Task, Transfer, Volume};
 
 use crate::cli::ConvergeFlags;
 use crate::cmd::restore::current_services;
@@ -95,10 +95,7 @@ impl Repetition {
 /// Names those of the services that have completed or are about to, with the command that repeats each.
 pub(super) async fn name_completed(context: &CommandContext, volume: &str, names: &[String]) -> Result<(), Failure> {
     let all = services_named(context, names).await?;
-    let mut services = Vec::from_iter(&all);
-    services.retain(|it| it.spec.job.as_ref().is_none_or(|job| job.schedule.is_none()));
-    services.retain(|it| matches!(it.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure));
-    for CurrentService { id, spec, .. } in services {
+    for CurrentService { id, spec, .. } in all.iter().filter(|it| stays_completed(&it.spec)) {
         let Some(task) = last_task(context, *id).await? else { continue };
         let has_completed = task.state == TaskState::Complete.as_str();
         // A transfer waits for such a task, and then replaces its work.
@@ -106,13 +103,46 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
         if has_completed || (will_end && task.state == TaskState::Running.as_str()) {
             let state = if has_completed { "has completed" } else { "is running" };
             print_stderr(&format!(
-                "warning: {0} {state}, and does not run again by itself; if {volume} gets data that needs it, run `goatctl {1} {0}`",
+                "warning: {0} {state}, and does not run again by itself; if {volume} gets data that needs it, run `{1}`",
                 spec.name,
-                if spec.job.is_some() { "job run" } else { "service restart" }
+                repeating_command(spec)
             ));
         }
     }
     Ok(())
+}
+
+/// Names the services that have run from start to end during a transfer that has now replaced the data, as the step of an `apply`
+/// during a long download.
+pub(super) async fn name_overtaken(context: &CommandContext, transfer: &Transfer) -> Result<(), Failure> {
+    let Some(volume) = transfer.volumes.first() else { return Ok(()) };
+    let users = with_their_stacks(context, services_of(&context.client.list_volumes().await?, volume)).await?;
+    let is_overtaken = |task: Task| {
+        task.state == TaskState::Complete.as_str()
+            && task.created_at_ms >= transfer.started_at_ms
+            && task.finished_at_ms.is_some_and(|at_ms| at_ms <= transfer.phase_since_ms)
+    };
+    for CurrentService { id, spec, .. } in services_named(context, &users).await? {
+        if stays_completed(&spec) && last_task(context, id).await?.is_some_and(is_overtaken) {
+            print_stderr(&format!(
+                "warning: {} has completed during the {}, so {volume} may lack its work; to repeat it, run `{}`",
+                spec.name,
+                transfer.kind,
+                repeating_command(&spec)
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Whether neither a schedule nor the restart policy repeats a task that has completed.
+fn stays_completed(spec: &ServiceSpec) -> bool {
+    spec.job.as_ref().is_none_or(|job| job.schedule.is_none())
+        && matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure)
+}
+
+fn repeating_command(spec: &ServiceSpec) -> String {
+    format!("goatctl {} {}", if spec.job.is_some() { "job run" } else { "service restart" }, spec.name)
 }
 
 /// Returns the services that mount a volume, whether or not they have tasks.

@@ -9,7 +9,7 @@ use goat_proto::v1::{
 };
 use serde_json::json;
 
-use super::set_aside;
+use super::{set_aside, steps};
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
@@ -78,6 +78,9 @@ pub(super) async fn follow(
         return Ok((WaitOutcome::Detached, transfer));
     }
     let done = format!("{} was {}", transfer.volumes.join(", "), result_text(&transfer));
+    if replaces_data(&transfer) {
+        steps::name_overtaken(context, &transfer).await.map_err(|failure| failure.with_hint(&done))?;
+    }
     let services = services_with_data(context, &transfer).await?;
     // They may wait for another service, whose volume the user restores next.
     if transfer.kind == TransferKind::Restore.as_str() && !services.is_empty() && !flags.wait.quiet {
@@ -99,6 +102,24 @@ pub(super) async fn follow(
         failure.with_hint(hint)
     };
     Ok((running.map_err(with_result)?, transfer))
+}
+
+fn replaces_data(transfer: &Transfer) -> bool {
+    [TransferKind::Restore, TransferKind::Load, TransferKind::Import].iter().any(|kind| transfer.kind == kind.as_str())
+}
+
+/// Names the transfers that will replace what the steps of an `apply` write. `services` are those of its stack.
+pub async fn warn_before_steps(context: &CommandContext, services: &[&String]) {
+    let is_of_stack = |transfer: &Transfer| transfer.services.iter().any(|name| services.contains(&name));
+    let transfers = list(context).await.unwrap_or_default();
+    for transfer in transfers.iter().filter(|it| is_active(it) && replaces_data(it) && is_of_stack(it)) {
+        print_stderr(&format!(
+            "warning: the {} of {} has not ended, and can undo a migration that runs now; if it does, repeat the migration with \
+             `goatctl service restart NAME`",
+            transfer.kind,
+            transfer.volumes.join(", ")
+        ));
+    }
 }
 
 /// Replaces the tasks of servers that have used up their attempts with the earlier files. Any other service stays as it is:
