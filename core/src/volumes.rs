@@ -2,6 +2,7 @@
 
 pub mod catalogue;
 mod commands;
+pub mod groups;
 pub mod node_data;
 pub mod pg_restore;
 pub mod schedules;

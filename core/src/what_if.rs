@@ -18,7 +18,7 @@ use crate::membership::is_quorum;
 use crate::model::{ManagerRole, Mode, NodeId, NodeState, OnDisconnect, Resources, ServiceId, Task, TaskState, Volume};
 use crate::state::command::{Action, Refusal};
 use crate::state::{Service, State};
-use crate::volumes::transfers::untied_service;
+use crate::volumes::groups::untied_service;
 use model::Model;
 
 pub use findings::{Finding, FindingKind};

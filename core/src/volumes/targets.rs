@@ -4,11 +4,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use super::groups::{binding_names, linked_volumes, slots_mounting};
 use super::node_data::stands_for;
-use super::transfers::{
-    MoveRequest, binding_names, check_restore, check_target, linked_volumes, ready_copy_of_writers, slots_mounting,
-    volumes_to_move,
-};
+use super::transfers::{MoveRequest, check_restore, check_target, ready_copy_of_writers, volumes_to_move};
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
 use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text, volume};

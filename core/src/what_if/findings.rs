@@ -10,8 +10,8 @@ use crate::model::{Driver, Mode, Node, NodeState, PullPolicy, ServiceSpec, Volum
 use crate::scheduler::NO_NODE_FITS;
 use crate::state::State;
 use crate::state::command::Action;
+use crate::volumes::groups::untied_service;
 use crate::volumes::node_data::unmounted_image_volume;
-use crate::volumes::transfers::untied_service;
 
 pub(super) const LEASE_ENDS: &str = "its lease ends without a quorum";
 

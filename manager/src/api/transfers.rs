@@ -12,8 +12,8 @@ use goat_core::model::validate::transfers::{
 use goat_core::model::{NodeId, TransferId, volume};
 use goat_core::state::State;
 use goat_core::state::command::{Action, Refusal};
-use goat_core::volumes::targets;
 use goat_core::volumes::transfers::{self, MoveRequest};
+use goat_core::volumes::{groups, targets};
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfers_server::Transfers as TransfersService;
 use goat_proto::{convert, v1};
@@ -72,7 +72,7 @@ fn node_of(state: &State, volume: &str) -> Result<NodeId, Status> {
 
 fn describe(state: &State, row: &Transfer, now_ms: u64) -> v1::Transfer {
     let name = |id: NodeId| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-    let mut slots = transfers::slots_moving(state, &row.volumes);
+    let mut slots = groups::slots_moving(state, &row.volumes);
     // A step that has ended does not run again, and its failure is none of the transfer.
     let is_step = |name: &String| state.services().any(|other| other.spec.placement.after.contains(name));
     slots.retain(|(task, spec)| !(task.state.is_terminal() && is_step(&spec.name)));

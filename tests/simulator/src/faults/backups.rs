@@ -6,7 +6,8 @@ use goat_core::model::transfer::{BackupReference, TransferChange, TransferWork};
 use goat_core::model::{NodeId, NodeState, TransferId};
 use goat_core::state::State;
 use goat_core::state::command::Action;
-use goat_core::volumes::transfers::{check_restore, untied_service};
+use goat_core::volumes::groups::untied_service;
+use goat_core::volumes::transfers::check_restore;
 use serde::{Deserialize, Serialize};
 
 use super::secrets::create_secret;

@@ -10,10 +10,10 @@ use goat_core::model::volume::may_be_named;
 use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
+use goat_core::volumes::groups::slots_moving;
 use goat_core::volumes::targets::spared_volumes;
 use goat_core::volumes::transfers::{
-    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at, slots_moving,
-    transfers_of,
+    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at, transfers_of,
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
