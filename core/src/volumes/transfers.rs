@@ -20,7 +20,7 @@ use crate::model::{
     Availability, Cause, Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, TransferId, Volume, text,
 };
 use crate::scheduler::{RecentFailures, Scheduler};
-use crate::state::State;
+use crate::state::{State, allows_node};
 
 /// Time for which a transfer that stops nothing yet waits for a lost node.
 pub const NODE_WAIT_MS: u64 = 600_000;
@@ -87,12 +87,26 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
         if let Err(counts) = placed {
             let reason = counts.iter().find(|count| count.filter != "volume").map_or("", |count| &count.text);
             return Err(format!(
-                "{name} cannot run on {}, which is among the nodes that are rejected: {reason}",
-                node.name
+                "{name} cannot run on {}, which is among the nodes that are rejected: {reason}{}",
+                node.name,
+                remedy_for_waiting_update(state, task, node).unwrap_or_default()
             ));
         }
     }
     Ok(())
+}
+
+/// Returns the way out if only the constraints of an update allow a node. A transfer starts the spec that it has stopped, since a
+/// rollback could not follow the volume back.
+fn remedy_for_waiting_update(state: &State, task: &Task, node: &Node) -> Option<String> {
+    let (running, next) = (state.spec_of(task)?, &state.service(task.service)?.spec);
+    (!allows_node(running, node) && allows_node(next, node)).then(|| {
+        format!(
+            "; its task has the constraints from before the update, so run `goatctl service rollback {}`, change only the \
+             constraints, and make the other changes afterwards",
+            next.name
+        )
+    })
 }
 
 /// Returns the volumes of a move, which may be more than those of the request.

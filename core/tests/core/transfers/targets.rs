@@ -425,3 +425,24 @@ fn a_release_that_was_withdrawn_after_the_loss_of_its_node_does_not_start_on_the
     let mut started = leader.state.tasks_of_node(TARGET).filter(|task| task.started_at_ms.is_some());
     assert!(started.all(|task| task.spec_version != withdrawn));
 }
+
+#[test]
+fn a_move_that_only_a_waiting_update_allows_names_a_remedy_that_works() {
+    let mut pinned = mounting("data", 1);
+    pinned.placement.constraints = vec![on_node("w1")];
+    let mut leader = running(pinned.clone());
+    leader.done(crate::files::create("password", 9));
+    leader.update(DB, |spec| {
+        spec.placement.constraints = vec![on_node("w2")];
+        spec.image = "app:2".into();
+    });
+    leader.run_workers();
+    assert!(forced_move(&leader, Some(TARGET)).is_err_and(|text| text.contains("change only the constraints")));
+    leader.update(DB, |spec| *spec = pinned.clone());
+    leader.update(DB, |spec| spec.placement.constraints = vec![on_node("w2")]);
+    leader.run_workers();
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    leader.run_workers();
+    assert_eq!(leader.picture(DB), ["1 running w2"]);
+}
