@@ -117,10 +117,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         check_data(context, &stack, &planned, &current, &additions.volumes, &mut findings).await?;
         findings.report(args.force)?;
     }
-    if !is_quiet && !context.out.is_json() {
-        describe(&stack, &planned, &additions, &unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
-    }
-    warn_about_restores(context, &stack, &planned).await;
+    print_plan(context, &stack, &planned, &additions, &unbuilt, is_quiet).await?;
     let renames = rename_rollback::Renames::find(context, &planned, &current, &additions, &args).await?;
     if args.dry_run {
         return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
@@ -156,13 +153,24 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 
-/// Warns if a service that runs once is about to do so on data that is being replaced.
-async fn warn_about_restores(context: &CommandContext, stack: &Stack, planned: &[PlannedService]) {
+/// Prints the plan, and warns if a service that runs once is about to do so on data that is being replaced.
+async fn print_plan(
+    context: &CommandContext,
+    stack: &Stack,
+    planned: &[PlannedService],
+    additions: &Additions,
+    unbuilt: &[&String],
+    is_quiet: bool,
+) -> Result<(), Failure> {
+    if !is_quiet && !context.out.is_json() {
+        describe(stack, planned, additions, unbuilt).into_iter().try_for_each(|line| context.out.line(line))?;
+    }
     let mut changed = planned.iter().filter_map(|service| service.change.as_ref()?.spec.as_deref());
     if changed.any(|spec| spec.runs_once()) {
         let names = Vec::from_iter(stack.services.iter().map(|service| &service.spec.name));
         transfer::warn_before_steps(context, &names).await;
     }
+    Ok(())
 }
 
 /// Gives the stack the names of its files in the cluster. Returns those that must be sent.
