@@ -430,7 +430,7 @@ fn a_release_that_was_withdrawn_after_the_loss_of_its_node_does_not_start_on_the
 fn a_move_that_only_a_waiting_update_allows_names_a_remedy_that_works() {
     let mut pinned = mounting("data", 1);
     pinned.placement.constraints = vec![on_node("w1")];
-    let mut leader = running(pinned.clone());
+    let mut leader = running(pinned);
     leader.done(crate::files::create("password", 9));
     leader.update(DB, |spec| {
         spec.placement.constraints = vec![on_node("w2")];
@@ -438,7 +438,7 @@ fn a_move_that_only_a_waiting_update_allows_names_a_remedy_that_works() {
     });
     leader.run_workers();
     assert!(forced_move(&leader, Some(TARGET)).is_err_and(|text| text.contains("change only the constraints")));
-    leader.update(DB, |spec| *spec = pinned.clone());
+    leader.done(Action::RollBackService { id: DB, to: None, note: Default::default() });
     leader.update(DB, |spec| spec.placement.constraints = vec![on_node("w2")]);
     leader.run_workers();
     start_move(&mut leader);
