@@ -187,6 +187,13 @@ impl Catalogue {
         since_first.filter(|other| other.cluster != backup.cluster).last()
     }
 
+    /// Returns the later backups of other lives that a restore passes over. None, if a user has named the backup.
+    fn skipped(&self, chosen: &StoredBackup, wanted: Wanted<'_>) -> impl Iterator<Item = &StoredBackup> {
+        let is_named = !wanted.id.is_empty();
+        let later = self.0.iter().skip_while(|other| other.id != chosen.id);
+        later.filter(move |other| !is_named && other.life != chosen.life)
+    }
+
     /// Refuses a backup that nobody has named, if the volume's present life has a later one. Recovered managers may not know that.
     pub fn check_is_not_superseded(
         &self,
@@ -194,9 +201,8 @@ impl Catalogue {
         present: LifeId,
         wanted: Wanted<'_>,
     ) -> Result<(), String> {
-        let later =
-            self.0.iter().skip_while(|other| other.id != chosen.id).filter(|other| other.life == present).last();
-        let Some(later) = later.filter(|_| wanted.id.is_empty() && chosen.life != present) else { return Ok(()) };
+        let later = self.skipped(chosen, wanted).filter(|other| other.life == present).last();
+        let Some(later) = later else { return Ok(()) };
         Err(format!(
             "the present data of {0} has the backup {1:.8}, which is newer than {2:.8} of its earlier data; choose one with --backup, \
              or keep the data with `goatctl volume backup {0} --confirm`",
@@ -208,11 +214,9 @@ impl Catalogue {
     /// disk or of an old snapshot. Agents without lives also save a volume that has started empty.
     pub fn check_skips_no_later_life(&self, chosen: &StoredBackup, wanted: Wanted<'_>) -> Result<(), String> {
         let is_continuation = |other: &&StoredBackup| {
-            ![chosen.life, LifeId::ADOPTED].contains(&other.life)
-                && [&chosen.cluster, wanted.cluster].contains(&&*other.cluster)
+            other.life != LifeId::ADOPTED && [&chosen.cluster, wanted.cluster].contains(&&*other.cluster)
         };
-        let later = self.0.iter().skip_while(|other| other.id != chosen.id).filter(is_continuation).last();
-        let Some(later) = later.filter(|_| wanted.id.is_empty()) else { return Ok(()) };
+        let Some(later) = self.skipped(chosen, wanted).filter(is_continuation).last() else { return Ok(()) };
         Err(format!(
             "the last known data of {} has the backup {:.8} of {:.16}, but {:.8} of {:.16} is newer, and has other data; choose one \
              with --backup",
