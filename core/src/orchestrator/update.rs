@@ -13,10 +13,9 @@ use super::job::spec_version_of_run;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION, wake_for_service};
 use super::restart::{RestartDecision, decide_restart, is_finished, was_stopped_by_user};
 use super::update_failure;
-use crate::model::transfer::TransferWork;
 use crate::model::{
     Availability, Cause, Desired, FailureAction, Mode, Node, NodeState, Revision, Task, TaskState, UpdateOrder,
-    UpdatePolicy, UpdateState, Version, volume,
+    UpdatePolicy, UpdateState, Version,
 };
 use crate::state::command::Step;
 use crate::state::{CRASH_LOOP_FAILURES, Service, State, allows_node};
@@ -48,7 +47,7 @@ pub(super) fn kept_spec_version(state: &State, task: &Task) -> Option<Version> {
         UpdateState::Updating => state.has_handovers() && is_worth_keeping(state, service, task),
         _ => false,
     };
-    is_kept.then_some(task.spec_version)
+    (is_kept && !state.is_withdrawn_from_its_files(task)).then_some(task.spec_version)
 }
 
 /// Whether the spec of a task could serve again in its slot: it has run there, its revision has not failed, and the restart
@@ -61,18 +60,7 @@ fn is_worth_keeping(state: &State, service: &Service, task: &Task) -> bool {
     let has_failed = revisions().next_back().is_some_and(|last| last.state == UpdateState::Failed)
         && !revisions().any(|revision| revision.state == UpdateState::Completed);
     let is_left = task.state.is_terminal() && decide_restart(&service.spec.restart, task, 0) == RestartDecision::Leave;
-    has_run && !is_left && !has_failed && !waits_for_other_files(state, task)
-}
-
-/// Whether a task does not run, and a restore or an import replaces one of its volumes. The earlier spec may be the reason for
-/// that, as after a bad migration, so it must not start on the new files.
-fn waits_for_other_files(state: &State, task: &Task) -> bool {
-    let is_idle = task.state == TaskState::Pending || task.state.is_terminal();
-    let Some(spec) = state.spec_of(task).filter(|_| is_idle) else { return false };
-    volume::binding_mounts(spec).any(|mount| {
-        let transfer = state.transfer_of(&volume::name_of(mount, spec, task, None));
-        transfer.is_some_and(|row| matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }))
-    })
+    has_run && !is_left && !has_failed
 }
 
 /// Returns the spec version of a new slot while an update is paused: the one that the update would have replaced. `None` means

@@ -384,7 +384,8 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }
-    if let Some(warning) = unclean_stop(state, row).filter(|_| state.format() >= LIVES_FORMAT) {
+    let warning = unclean_stop(state, row).or_else(|| unfinished_update(state, row));
+    if let Some(warning) = warning.filter(|_| state.format() >= LIVES_FORMAT) {
         progress.warning = with_warning(&progress.warning, &warning);
     }
     // A failure has no progress, so the findings about a backup are recorded first.
@@ -474,6 +475,21 @@ fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
         let exit_code = ended.exit_code.filter(|_| ended.stop_cause == Some(Cause::Transfer))?;
         Some(format!("{}.{} {}", spec.name, task.slot, stops::problem(spec, exit_code, copy)?))
     })
+}
+
+/// Returns the warning about a release that starts on restored or imported files, although an update is about to replace it.
+fn unfinished_update(state: &State, row: &Transfer) -> Option<String> {
+    let replaces_files = matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. });
+    if !replaces_files || row.phase != TransferPhase::Copying {
+        return None;
+    }
+    let is_outdated = |task: &Task| state.service(task.service).is_some_and(|it| it.spec_version != task.spec_version);
+    let mut slots = slots_mounting(state, &row.volumes).into_iter();
+    let (_, spec) = slots.find(|(task, _)| task.is_wanted() && is_outdated(task) && !state.is_withdrawn(task))?;
+    Some(format!(
+        "the update of {0} has not ended, so the release from before it starts on these files; see `goatctl service history {0}`",
+        spec.name
+    ))
 }
 
 /// Returns the next change that time alone causes: a scheduled backup, or the end of a wait.

@@ -19,7 +19,7 @@ fn forced_move(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, St
     plan_move(&leader.state, TransferId::from_bits(2), &request)
 }
 
-fn forced_restore(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
+pub fn forced_restore(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     plan_replacement(&leader.state, TRANSFER, "data".into(), to, TransferWork::Restore { backup, overwrites: true })
 }
@@ -408,22 +408,6 @@ fn a_restore_follows_the_port_of_an_update_that_waits_for_it() {
     advance_to(&mut leader, TransferPhase::Done);
     leader.run_workers_for(60_000, 10_000);
     assert_eq!(leader.picture(DB), ["1 running w2"]);
-}
-
-#[test]
-fn a_release_that_was_withdrawn_after_the_loss_of_its_node_does_not_start_on_the_restored_files() {
-    let mut leader = running(mounting("data", 1));
-    leader.done(crate::files::create("password", 9));
-    let withdrawn = leader.newest(DB, 1).spec_version;
-    lose(&mut leader, SOURCE);
-    leader.update(DB, |spec| spec.image = "app:earlier".into());
-    leader.run_workers();
-    leader.done(Action::ChangeTransfers(forced_restore(&leader, None).expect("w2 fits")));
-    advance_to(&mut leader, TransferPhase::Done);
-    leader.run_workers_for(60_000, 10_000);
-    assert_eq!(leader.picture(DB), ["1 running w2"]);
-    let mut started = leader.state.tasks_of_node(TARGET).filter(|task| task.started_at_ms.is_some());
-    assert!(started.all(|task| task.spec_version != withdrawn));
 }
 
 #[test]

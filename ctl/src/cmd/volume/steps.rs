@@ -3,6 +3,7 @@
 
 use goat_core::model::{RestartCondition, ServiceId, ServiceSpec, TaskState};
 use goat_core::service_restore::CurrentService;
+use goat_proto::convert::parse_enum;
 use goat_proto::v1::{ListTasksRequest, ServiceReply, Task, Transfer, Volume};
 
 use crate::cli::ConvergeFlags;
@@ -97,17 +98,20 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
     let all = services_named(context, names).await?;
     for CurrentService { id, spec, .. } in all.iter().filter(|it| stays_completed(&it.spec)) {
         let Some(task) = last_task(context, *id).await? else { continue };
-        let has_completed = task.state == TaskState::Complete.as_str();
         // A transfer waits for such a task, and then replaces its work.
         let will_end = spec.job.is_some() || spec.is_marked_as_awaited() || is_step_of(&all, &spec.name);
-        if has_completed || (will_end && task.state == TaskState::Running.as_str()) {
-            let state = if has_completed { "has completed" } else { "is running" };
-            print_stderr(&format!(
-                "warning: {0} {state}, and does not run again by itself; if {volume} gets data that needs it, run `{1}`",
-                spec.name,
-                repeating_command(spec)
-            ));
-        }
+        let state = match parse_enum("state", &task.state) {
+            Ok(TaskState::Complete) => "has completed",
+            Ok(TaskState::Running) if will_end => "is running",
+            // The tasks of its release wait for it, and it may have failed because of the earlier data.
+            Ok(TaskState::Failed) if is_step_of(&all, &spec.name) => "has failed",
+            _ => continue,
+        };
+        print_stderr(&format!(
+            "warning: {0} {state}, and does not run again by itself; if {volume} gets data that needs it, run `{1}`",
+            spec.name,
+            repeating_command(spec)
+        ));
     }
     Ok(())
 }

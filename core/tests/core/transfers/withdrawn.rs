@@ -1,0 +1,92 @@
+//! The release that starts on restored files while an update has not ended.
+
+use goat_core::model::TaskId;
+use goat_core::model::transfer::TransferPhase;
+use goat_core::state::command::Action;
+
+use super::targets::forced_restore;
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running};
+use crate::support::Leader;
+use crate::volumes::mounting;
+
+const PAUSE: Action = Action::SetUpdatePaused { id: DB, paused: true };
+
+fn set_image(leader: &mut Leader, image: &str) {
+    leader.update(DB, |spec| spec.image = image.into());
+}
+
+/// Returns a cluster in which these releases have completed in turn.
+fn after_releases(images: &[&str]) -> Leader {
+    let mut leader = running(mounting("data", 1));
+    leader.done(crate::files::create("password", 9));
+    for image in images {
+        set_image(&mut leader, image);
+        leader.run_workers_for(60_000, 10_000);
+        assert_eq!(leader.state.current_update(DB), None);
+    }
+    leader
+}
+
+/// Restores the volume, and returns the images of the tasks that start afterwards.
+fn images_after_restore(leader: &mut Leader) -> Vec<String> {
+    let started = |leader: &Leader| -> Vec<TaskId> {
+        leader
+            .state
+            .tasks_of_node(SOURCE)
+            .chain(leader.state.tasks_of_node(TARGET))
+            .filter(|task| task.started_at_ms.is_some())
+            .map(|task| task.id)
+            .collect()
+    };
+    let before = started(leader);
+    leader.done(Action::ChangeTransfers(forced_restore(leader, None).expect("a node fits")));
+    advance_to(leader, TransferPhase::Done);
+    leader.run_workers_for(60_000, 10_000);
+    let new = started(leader).into_iter().filter(|id| !before.contains(id));
+    new.filter_map(|id| Some(leader.state.spec_of(leader.state.task(id)?)?.image.clone())).collect()
+}
+
+fn warning(leader: &Leader) -> &str {
+    &leader.state.transfer(TRANSFER).expect("it was started").progress.warning
+}
+
+#[test]
+fn a_withdrawn_release_does_not_start_on_restored_files() {
+    for (is_lost, is_paused) in [(true, false), (true, true), (false, true)] {
+        for is_rollback in [true, false] {
+            let mut leader = after_releases(&["app:good", "app:bad"]);
+            if is_lost {
+                lose(&mut leader, SOURCE);
+            }
+            if is_rollback {
+                leader.done(Action::RollBackService { id: DB, to: None, note: Default::default() });
+            } else {
+                set_image(&mut leader, "app:good");
+            }
+            if is_paused {
+                leader.done(PAUSE);
+            }
+            leader.run_workers();
+            assert_eq!(images_after_restore(&mut leader), ["app:good"], "{is_lost} {is_paused} {is_rollback}");
+            assert_eq!(leader.state.revisions(DB).last().map(|it| it.state.as_str()), Some("completed"));
+            assert_eq!(warning(&leader), "");
+        }
+    }
+}
+
+#[test]
+fn the_release_from_before_a_paused_update_returns_with_a_warning() {
+    for releases in [&["app:good"][..], &["app:good", "app:bad", "app:good"]] {
+        for is_lost in [true, false] {
+            let mut leader = after_releases(releases);
+            if is_lost {
+                lose(&mut leader, SOURCE);
+            }
+            set_image(&mut leader, "app:bad");
+            leader.done(PAUSE);
+            leader.run_workers();
+            assert_eq!(images_after_restore(&mut leader), ["app:good"], "{releases:?} {is_lost}");
+            assert!(warning(&leader).contains("the release from before it starts"), "{}", warning(&leader));
+        }
+    }
+}
