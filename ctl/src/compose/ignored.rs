@@ -33,8 +33,9 @@ impl<'a> Ignored<'a> {
 
     /// Returns those of some entries of a directory that must not be sent.
     pub fn among(&self, dir: &Path, names: &[OsString]) -> BTreeSet<OsString> {
-        let is_foreign = || !self.project_dir.join(".git").exists() && self.git_ignores(self.project_dir);
-        if *self.is_project_ignored.get_or_init(is_foreign) {
+        let is_foreign = || !self.project_dir.join(".git").exists() && self.git_ignores(&resolved(self.project_dir));
+        let mut inner = dir.ancestors().take_while(|parent| parent.starts_with(self.project_dir));
+        if *self.is_project_ignored.get_or_init(is_foreign) && !inner.any(|parent| parent.join(".git").exists()) {
             return BTreeSet::new();
         }
         let is_wanted = |path: PathBuf| self.wanted.iter().any(|it| path.starts_with(it) || it.starts_with(&path));
@@ -61,7 +62,9 @@ impl<'a> Ignored<'a> {
     }
 
     fn ask_git(&self, dir: &Path, names: &[OsString]) -> BTreeSet<OsString> {
-        if names.is_empty() || !dir.ancestors().any(|parent| parent.join(".git").exists()) {
+        // A link may lead into a repository, or out of one. git answers in the first case, and fails in the second.
+        let has_repository = |dir: &Path| dir.ancestors().any(|parent| parent.join(".git").exists());
+        if names.is_empty() || !(has_repository(dir) || has_repository(&resolved(dir))) {
             return BTreeSet::new();
         }
         check_ignore(dir, names).unwrap_or_else(|error| {
@@ -69,6 +72,11 @@ impl<'a> Ignored<'a> {
             BTreeSet::new()
         })
     }
+}
+
+/// Returns a path without links; the path itself if it does not exist.
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
 /// git runs in the directory itself, which may belong to a submodule.

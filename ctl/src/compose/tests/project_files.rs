@@ -398,3 +398,23 @@ fn an_inner_directory_follows_the_subpath_that_a_hint_has_advised() {
     let mounts = Vec::from_iter(stack.services[0].spec.mounts.iter().map(|it| (&*it.source, &*it.subpath)));
     assert_eq!(mounts, [("s__copy.html", "theme")]);
 }
+
+#[test]
+fn the_rules_of_git_hold_through_a_link_and_in_an_inner_repository() {
+    for (rules, repositories, entered) in [
+        ("repo/.gitignore", &["repo"][..], "link"),
+        ("repo/deploy/d/.gitignore", &[".", "repo/deploy/d"], "repo/deploy"),
+    ] {
+        let files: [(&str, &[u8]); 4] =
+            [(".gitignore", b"*"), (rules, b"*.log"), ("repo/deploy/d/code", b"a"), ("repo/deploy/d/a.log", b"b")];
+        let dir = project_with(&files);
+        std::os::unix::fs::symlink("repo/deploy", dir.path().join("link")).expect("a link");
+        for path in repositories {
+            let git = std::process::Command::new("git").args(["init", "-q", path]).current_dir(&dir).status();
+            assert!(git.expect("git").success());
+        }
+        let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./d:/d']}}\n";
+        let (stack, _) = load_in(&dir.path().join(entered), text, Target::default()).expect("it is valid");
+        assert_eq!(Vec::from_iter(stack.sent_directories[0].files.keys()), [Path::new("code")], "{entered}");
+    }
+}
