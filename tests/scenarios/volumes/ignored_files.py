@@ -140,3 +140,13 @@ def test_a_new_or_renamed_writer_brings_no_local_files_while_git_fails(project: 
         expect(project.refusal("--prune"), "data/1.log may be a file of a local run")
     project.cluster.remove_services()
     expect(project.refusal(), "data/1.log may be a file of a local run")
+
+
+def test_a_changed_file_of_an_ignored_directory_stays_out_while_git_fails(project: Project) -> None:
+    project.define(db=service("./data:/data"))
+    write_ignored_data(project, "rows")
+    project.apply()
+    project.write("data/rows", "local")
+    (project.directory.parent / ".git/config").write_text("[damaged")
+    expect(project.refusal(), "data/rows may be a file of a local run")
+    assert project.inside("db", "cat /data/rows") == "first"

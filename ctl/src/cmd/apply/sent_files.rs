@@ -356,7 +356,7 @@ pub struct SentFiles {
 }
 
 impl SentFiles {
-    /// The stack must have the names of its versions. Fails if an existing volume would get new files that git may ignore.
+    /// The stack must have the names of its versions. Fails if an existing volume would get new or changed files that git may ignore.
     pub async fn plan(
         client: &Client,
         stack: &Stack,
@@ -386,7 +386,7 @@ impl SentFiles {
             let list = before.as_ref().unwrap_or(&none);
             if let Some(doubt) = directory.doubt.as_ref().filter(|_| changes_live_files)
                 && let Some((path, _)) =
-                    directory.files.iter().find(|(path, it)| it.hash.is_some() && !list.hashes.contains_key(*path))
+                    directory.files.iter().find(|(path, it)| it.hash.is_some() && !list.has_content(path, it))
             {
                 let message = format!(
                     "{}/{} may be a file of a local run, and would enter the volume {}",
