@@ -68,6 +68,8 @@ const REDIS_UNREADY: [&str; 6] = [
     "BUSY Redis is",
     "BUSY Valkey is",
 ];
+/// The beginning of the line with which psql refuses an archive of `pg_dump -Fc`.
+const ARCHIVE_FOR_PSQL: &str = "The input is a PostgreSQL custom-format dump";
 /// Programs that unpack a dump. They also write statistics and harmless warnings after their name.
 const DECODERS: [&str; 16] = [
     "gzip",
@@ -118,11 +120,11 @@ pub(super) struct ErrorOutput {
     is_unconditional: bool,
 }
 
-/// Whether the command itself calls a decoder or a client of Redis. A script in the image may have any branch.
+/// Whether the command itself calls a decoder, psql or a client of Redis. A script in the image may have any branch.
 fn names_tool(command: &[String]) -> bool {
     let mut words =
         command.iter().flat_map(|word| word.split(|letter: char| !letter.is_alphanumeric() && letter != '-'));
-    words.any(|word| DECODERS.contains(&word) || word == "redis-cli" || word == "valkey-cli")
+    words.any(|word| DECODERS.contains(&word) || ["psql", "redis-cli", "valkey-cli"].contains(&word))
 }
 
 pub(super) fn is_redis_rejection(line: &str) -> bool {
@@ -149,7 +151,7 @@ fn reports_failed_attempt(line: &str) -> bool {
             && !message.contains("Broken pipe")
             && BAD_INPUT.iter().any(|text| message.to_lowercase().contains(text))
     });
-    is_bad_input || is_redis_unready(line)
+    is_bad_input || is_redis_unready(line) || line.starts_with(ARCHIVE_FOR_PSQL)
 }
 
 fn reports_failure(line: &str) -> bool {
@@ -341,6 +343,13 @@ mod tests {
         ] {
             assert_eq!(fails("zcat | load --if-exists || exit 1; echo done", line), [true; 2], "{line}");
         }
+    }
+
+    #[test]
+    fn an_archive_that_psql_refuses_fails_a_load_unless_the_script_tries_another_program() {
+        let line = "The input is a PostgreSQL custom-format dump.";
+        assert_eq!(fails("psql app; psql app -c ANALYZE", line), [true; 2]);
+        assert_eq!(fails("cat >d; psql app <d || pg_restore -d app d", line), [false; 2]);
     }
 
     #[test]
