@@ -1,5 +1,6 @@
 """Of several copies of a volume, tasks get the one that was used last, also if the managers have lost that knowledge."""
 
+import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,8 @@ from support.restic import PASSWORD
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+EARLIER_CLUSTER = {"io.goat.cluster": "000000000001", "io.goat.node": "000000000002"}
 
 
 @pytest.fixture(scope="module")
@@ -204,6 +207,18 @@ def test_a_copy_that_was_given_up_returns_before_an_older_one(cluster: Cluster) 
     cluster.create_container_service("load", ":", "--cpu", "0.5", "--constraint", f"node.name=={target}")
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     assert rows(cluster) == "new"
+
+
+def test_a_volume_of_an_earlier_cluster_is_reported_again_after_it_was_given_up(cluster: Cluster, directory: Path) -> None:
+    cluster.docker("w2", "/volumes/create", "--json", json.dumps({"Name": "shop_data", "Labels": EARLIER_CLUSTER}))
+    project = Project(cluster, directory, "shop")
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    cluster.remove_services()
+    cluster.testcluster("kill", "w2")
+    cluster.goatctl("volume", "rm", "shop_data", "--forget")
+    cluster.repair()
+    wait_until("the node has reported its copy", lambda: "shop_data" in cluster.goatctl("volume", "ls"))
 
 
 def test_an_old_copy_that_was_forgotten_is_still_older_than_the_backup(cluster: Cluster, directory: Path) -> None:

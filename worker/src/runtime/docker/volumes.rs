@@ -258,16 +258,15 @@ fn most_important(mut volumes: Vec<Volume>) -> Vec<FoundVolume> {
     volumes.sort_by_cached_key(|volume| (!volume.labels.contains_key(labels::CLUSTER), volume.name.clone()));
     let found = |volume: Volume| {
         let last_use = volume_records::last_use_of(&volume);
+        // A volume of Compose or of an earlier cluster belongs to the cluster whose task has used it since. Labels cannot change.
+        let labelled = labels::read_cluster(&volume.labels);
+        let (cluster, node) = match last_use {
+            Some(used) if Some(used.cluster) != labelled => (Some(used.cluster), Some(used.node)),
+            _ => (labelled, labels::read_node(&volume.labels).or(last_use.map(|it| it.node))),
+        };
         FoundVolume {
-            // A volume of Compose has no labels, and is the cluster's since a task has used it.
-            cluster_id: labels::read_cluster(&volume.labels)
-                .or(last_use.map(|it| it.cluster))
-                .map(|id| id.to_string())
-                .unwrap_or_default(),
-            node_id: labels::read_node(&volume.labels)
-                .or(last_use.map(|it| it.node))
-                .map(|id| id.to_string())
-                .unwrap_or_default(),
+            cluster_id: cluster.map(|id| id.to_string()).unwrap_or_default(),
+            node_id: node.map(|id| id.to_string()).unwrap_or_default(),
             life: volume_records::life_of(&volume).map(|life| life.to_string()).unwrap_or_default(),
             last_use: last_use.map_or(0, |record| record.fencing_token),
             last_use_cluster_id: last_use.map(|record| record.cluster.to_string()).unwrap_or_default(),
