@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import Cluster
+from support.cluster import WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, expect, run
 from support.projects import project_cluster
 from support.restic import PASSWORD, locks, restic
@@ -168,6 +168,10 @@ def test_one_command_loads_a_dump_after_the_loss_of_its_node(cluster: Cluster, d
     wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "restore", "data"), "if that machine is off, add --force")
     expect(cluster.refusal("volume", "restore", "data", "--force", "--backup", "0000", "--load", LOAD), "no backup 0000")
+    other = next(worker for worker in WORKERS if worker != home)
+    cluster.docker(other, "/volumes/create", "--json", '{"Name": "data"}')
+    expect(cluster.refusal("volume", "restore", "data", "--force"), f"has not recorded the Docker volume data on {other}")
+    cluster.docker(other, "/volumes/data", "--request", "DELETE")
     assert cluster.node_of("data") == home
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert (rows_of(cluster), life_of(cluster)) == ("rows", life)

@@ -7,8 +7,8 @@ use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, Node, Volume, VolumeBackups};
 
 use crate::cli::ConvergeFlags;
-use crate::client::{Control, new_request_id};
-use crate::cmd::apply::data::allows;
+use crate::client::{Client, Control, new_request_id};
+use crate::cmd::apply::data::{allows, locate};
 use crate::cmd::restore::current_services;
 use crate::cmd::volume::steps;
 use crate::cmd::volume::transfer::{self, is_lost};
@@ -104,6 +104,26 @@ fn check_has_no_earlier_copy(lost: &Volume, volumes: &[Volume]) -> Result<(), Fa
             .with_hint(hint));
     }
     Ok(())
+}
+
+/// Refuses to give up a lost volume while a task could start with a copy that the cluster has not recorded, as on an old disk.
+pub(super) async fn check_has_no_unrecorded_copy(
+    client: &Client,
+    name: &String,
+    volumes: &[Volume],
+) -> Result<(), Failure> {
+    let is_recorded = |node: &Node| volumes.iter().any(|it| it.name == *name && it.node_id == node.id);
+    let found = locate(client, &[name].into()).await?.into_iter().map(|it| it.node);
+    let nodes = Vec::from_iter(found.filter(|it| it.availability == "active" && !is_recorded(it)).map(|it| it.name));
+    let Some(first) = nodes.first() else { return Ok(()) };
+    Err(Failure::failed(format!(
+        "a task might not start empty: the cluster has not recorded the Docker volume {name} on {}",
+        nodes.join(" and ")
+    ))
+    .with_hint(format!(
+        "save it with `goatctl volume export {name} {name}-{first}.tar --node {first}`, delete it with `docker volume rm {name}` on \
+         that machine, and repeat this command; `goatctl node pause {first}` keeps the task away instead"
+    )))
 }
 
 /// Refuses to give up a lost volume whose services would start no task.
