@@ -71,6 +71,12 @@ pub(super) fn spec_version_before_pause(state: &State, service: &Service, slot: 
     }
     let paused = state.revisions(service.id).last().filter(|last| last.state == UpdateState::Paused)?;
     let previous = state.previous_revision(service.id)?;
+    // A user who has taken a release back, and stopped all its tasks, may have restored the data from before it.
+    let has_task =
+        || state.tasks_of_service(service.id).any(|it| it.spec_version == previous.spec_version && it.is_wanted());
+    if state.goes_back_from(service, previous.spec_version) && !has_task() {
+        return None;
+    }
     (previous.spec_version != paused.spec_version).then_some(previous.spec_version)
 }
 

@@ -7,15 +7,20 @@
 use super::is_bound_to;
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
-use crate::model::{Cause, Desired, ServiceSpec, Task, UpdateState};
+use crate::model::{Cause, Desired, ServiceSpec, Task, UpdateState, Version};
 use crate::state::apply::Apply;
 use crate::state::revisions::can_keep_tasks;
-use crate::state::{State, updates};
+use crate::state::{Service, State, updates};
 
 impl State {
-    /// Whether an unfinished update leads from the spec of a task back to one that has worked before it.
+    /// Whether an update [goes back](Self::goes_back_from) from the spec of a task.
     pub(crate) fn is_withdrawn(&self, task: &Task) -> bool {
-        let (Some(service), Some(spec)) = (self.service(task.service), self.spec_of(task)) else { return false };
+        self.service(task.service).is_some_and(|service| self.goes_back_from(service, task.spec_version))
+    }
+
+    /// Whether an unfinished update leads from this spec back to one that has worked before it.
+    pub(crate) fn goes_back_from(&self, service: &Service, spec_version: Version) -> bool {
+        let Some(spec) = self.spec(service.id, spec_version) else { return false };
         let revisions = self.revisions(service.id);
         let is_unfinished =
             revisions.last().is_some_and(|last| matches!(last.state, UpdateState::Updating | UpdateState::Paused));

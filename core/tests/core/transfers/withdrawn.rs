@@ -90,3 +90,17 @@ fn the_release_from_before_a_paused_update_returns_with_a_warning() {
         }
     }
 }
+
+#[test]
+fn a_service_that_was_stopped_during_a_paused_update_returns_with_the_earlier_release() {
+    for (releases, paused) in [(&["app:good", "app:bad"][..], "app:good"), (&["app:good"], "app:bad")] {
+        let mut leader = after_releases(releases);
+        set_image(&mut leader, paused);
+        leader.done(PAUSE);
+        for replicas in [0, 1] {
+            leader.done(Action::ScaleService { id: DB, replicas });
+            leader.run_workers();
+        }
+        assert_eq!(leader.state.spec_of(leader.newest(DB, 1)).map(|spec| spec.image.as_str()), Some("app:good"));
+    }
+}
