@@ -203,6 +203,21 @@ fn slow_start(state: &State, service: &Service, status: &ServiceStatus, now_ms: 
     Some(format!("{}.{} is still {} after {waited:?}", service.spec.name, task.slot, task.state.as_str()))
 }
 
+fn remedy_for_failed_update(state: &State, service: &Service) -> String {
+    let name = &service.spec.name;
+    // The rollback of a step completes it, so the new release would start without its migration.
+    if let Some(owner) = state.services().find(|other| !other.removed && other.spec.placement.after.contains(name)) {
+        return format!("`goatctl apply` of a corrected or the earlier file lets {} go on", owner.spec.name);
+    }
+    let previous = state.previous_revision(service.id);
+    if previous.is_some_and(|previous| state.goes_back_from(service, previous.spec_version)) {
+        return format!(
+            "if the earlier release cannot use the data, restore a backup; `goatctl service rollback {name}` returns to the later release"
+        );
+    }
+    format!("`goatctl service rollback {name}` takes it back")
+}
+
 fn update_warning(state: &State, service: &Service, status: &ServiceStatus, now_ms: u64) -> Option<String> {
     let revision = state.open_revision(service.id)?;
     let name = &service.spec.name;
@@ -210,7 +225,7 @@ fn update_warning(state: &State, service: &Service, status: &ServiceStatus, now_
     let subject = |condition: &str| format!("has a {condition} {kind} (revision {})", revision.number);
     if revision.state == UpdateState::Paused {
         let why = match &revision.error {
-            Some(error) => format!("{error}; `goatctl service rollback {name}` takes it back"),
+            Some(error) => format!("{error}; {}", remedy_for_failed_update(state, service)),
             None if revision.has_passed_canary => format!("`goatctl service promote {name}` continues it"),
             None => format!("`goatctl service resume {name}` continues it"),
         };

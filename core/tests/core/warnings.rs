@@ -72,6 +72,31 @@ fn paused_and_stalled_updates_are_named() {
 }
 
 #[test]
+fn the_remedy_of_a_failed_update_starts_no_release_without_its_step_or_on_its_own_again() {
+    let remedy = |images: &[&str], is_step: bool| {
+        let mut leader = leader_with(1, |spec| spec.update.monitor_ms = 5_000);
+        let mut owner = plain_spec("owner", 0);
+        owner.placement.after.extend(is_step.then(|| "web".to_owned()));
+        leader.start(2, owner);
+        for image in images {
+            leader.run_workers_for(60_000, 10_000);
+            leader.update(WEB, |spec| spec.image = (*image).into());
+        }
+        leader.run_workers();
+        leader.end_newest(WEB, 1, TaskState::Failed);
+        warnings(&leader).join("\n")
+    };
+    for (images, is_step, expected) in [
+        (&["app:a"][..], false, "`goatctl service rollback web` takes it back"),
+        (&["app:a"], true, "the earlier file lets owner go on"),
+        (&["app:a", "app:b", "app:a"], false, "returns to the later release"),
+    ] {
+        let text = remedy(images, is_step);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn an_update_that_fits_nowhere_is_stalled_and_its_service_is_not_down() {
     for mode in [Mode::Global, Mode::Replicated { replicas: 2 }] {
         let mut leader = leader_with(0, |spec| spec.mode = mode);
