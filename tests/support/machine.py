@@ -138,10 +138,11 @@ class Machine:
         wait_until(f"all processes of {self.name} have ended", self.remove_cgroups)
 
     def remove_cgroups(self) -> bool:
+        # With cgroup v1, the processes of a paused container end only after a thaw, and keep all hierarchies busy until then.
         for cgroup in self.cgroups:
-            # With cgroup v1, the processes of a paused container end only after a thaw.
             for state in cgroup.glob("**/freezer.state"):
                 state.write_text("THAWED")
+        for cgroup in self.cgroups:
             for path, _, _ in os.walk(cgroup, topdown=False):
                 with contextlib.suppress(FileNotFoundError):
                     os.rmdir(path)
