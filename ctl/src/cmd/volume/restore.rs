@@ -186,6 +186,9 @@ pub(super) async fn warn_about_users(
         let services = current_services(context).await?;
         nested::warn(services.iter().map(|it| &it.spec), volume, "files that arrive for those paths stay hidden");
     }
+    // The managers choose the release of the tasks that they stop for the volume.
+    let mounting = steps::services_of(volumes, volume);
+    steps::name_paused(context, &Vec::from_iter(users.iter().filter(|name| !mounting.contains(name)))).await?;
     steps::name_completed(context, volume, &users).await
 }
 
