@@ -209,8 +209,7 @@ fn remedy_for_failed_update(state: &State, service: &Service) -> String {
     if let Some(owner) = state.services().find(|other| !other.removed && other.spec.placement.after.contains(name)) {
         return format!("`goatctl apply` of a corrected or the earlier file lets {} go on", owner.spec.name);
     }
-    let previous = state.previous_revision(service.id);
-    if previous.is_some_and(|previous| state.goes_back_from(service, previous.spec_version)) {
+    if state.goes_back(service) {
         return format!(
             "if the earlier release cannot use the data, restore a backup; `goatctl service rollback {name}` returns to the later release"
         );

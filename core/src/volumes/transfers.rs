@@ -152,6 +152,7 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 /// volumes of a lost node are restored one after the other.
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     volumes.iter().try_for_each(|name| check_reaches_writers(state, name, node))?;
+    volumes.iter().try_for_each(|name| state.check_earlier_release(name, node.id))?;
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
     let is_other_home =
@@ -483,9 +484,7 @@ fn unfinished_update(state: &State, row: &Transfer) -> Option<String> {
     if !replaces_files || row.phase != TransferPhase::Copying {
         return None;
     }
-    let is_outdated = |task: &Task| state.service(task.service).is_some_and(|it| it.spec_version != task.spec_version);
-    let mut slots = slots_mounting(state, &row.volumes).into_iter();
-    let (_, spec) = slots.find(|(task, _)| task.is_wanted() && is_outdated(task) && !state.is_withdrawn(task))?;
+    let spec = &state.service_behind_its_update(row)?.spec;
     Some(format!(
         "the update of {0} has not ended, so the release from before it starts on these files; see `goatctl service history {0}`",
         spec.name

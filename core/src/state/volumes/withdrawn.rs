@@ -7,7 +7,7 @@
 use super::is_bound_to;
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
-use crate::model::{Cause, Desired, ServiceSpec, Task, UpdateState, Version};
+use crate::model::{Cause, Desired, Mode, Mount, NodeId, ServiceSpec, Task, TaskState, UpdateState, Version, volume};
 use crate::state::apply::Apply;
 use crate::state::revisions::can_keep_tasks;
 use crate::state::{Service, State, updates};
@@ -35,31 +35,97 @@ impl State {
         before.any(|it| it.state == UpdateState::Completed && has_spec(it.spec_version, &service.spec))
     }
 
+    /// Whether an unfinished update goes back from the last spec that has worked.
+    pub(crate) fn goes_back(&self, service: &Service) -> bool {
+        self.previous_revision(service.id).is_some_and(|previous| self.goes_back_from(service, previous.spec_version))
+    }
+
     /// Whether a task is [withdrawn](Self::is_withdrawn), and its volume has got other files since it was created.
     pub(crate) fn is_withdrawn_from_its_files(&self, task: &Task) -> bool {
         let has_replaced_files = |row: &Transfer| {
             matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. })
                 && row.phase == TransferPhase::Done
                 && row.phase_since_ms >= task.created_at_ms
-                && is_bound_to(self, task, &row.volumes[0])
+                && self.gets_files(task, &row.volumes[0], row.node)
         };
         self.transfers.ended.values().any(has_replaced_files) && self.is_withdrawn(task)
     }
+
+    /// Whether a task would use the files that a volume gets on a node. That of a global service does so only on that node.
+    fn gets_files(&self, task: &Task, name: &str, node: NodeId) -> bool {
+        let Some(spec) = self.spec_of(task) else { return false };
+        let is_there = task.node.is_none_or(|own| own == node) && self.is_slot_of_node(spec, task.slot, node);
+        let is_untied = |mount: &&Mount| volume::binding_mounts(spec).all(|binding| binding != *mount);
+        let mut untied = volume::local_mounts(spec).filter(is_untied);
+        is_bound_to(self, task, name) || (is_there && untied.any(|mount| volume::may_be_named(mount, spec, name)))
+    }
+
+    /// Returns the newest task of each slot of a service that [gets the files](Self::gets_files).
+    fn tasks_with_files(&self, service: &Service, name: &str, node: NodeId) -> Vec<&Task> {
+        let incumbents = self.slots(service.id).filter_map(|(slot, _)| self.incumbent(service.id, slot));
+        incumbents.filter(|task| self.gets_files(task, name, node)).collect()
+    }
+
+    /// Refuses to stop a withdrawn release that serves, while the earlier one could not start with any data.
+    pub(crate) fn check_earlier_release(&self, name: &str, node: NodeId) -> Result<(), String> {
+        for service in self.services_mounting(name) {
+            let tasks = self.tasks_with_files(service, name, node);
+            let is_serving = tasks.iter().any(|task| task.is_ready() && self.is_withdrawn(task));
+            if let Some(problem) = self.obstacle_to_update(service).filter(|_| is_serving) {
+                return Err(format!(
+                    "{0} is going back to an earlier release, which cannot start: {problem}; correct that, and run `goatctl service \
+                     resume {0}`; or stay with the later release by `goatctl service rollback {0}`; or scale {0} to 0",
+                    service.spec.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns why the last task of an update has not got as far as its program. The wait for a step does not count: the step may have
+    /// failed because of the data.
+    fn obstacle_to_update(&self, service: &Service) -> Option<&str> {
+        let since_ms = self.revisions(service.id).last()?.created_at_ms;
+        let is_of_update = |task: &&Task| task.spec_version == service.spec_version && task.created_at_ms >= since_ms;
+        let attempts = self.tasks_of_service(service.id).filter(is_of_update);
+        let last = attempts.filter(|task| task.error.is_some() || task.started_at_ms.is_some());
+        let last = last.max_by_key(|task| (task.created_at_ms, task.attempt))?;
+        let has_no_node = last.node.is_none() && service.spec.placement.after.is_empty();
+        let has_no_container =
+            last.state == TaskState::Failed && last.started_at_ms.is_none() && last.exit_code.is_none();
+        last.error.as_deref().filter(|_| has_no_node || has_no_container)
+    }
+
+    /// Returns a service whose release from before an unfinished update starts on the files of a transfer, now or with a scale-up.
+    pub(crate) fn service_behind_its_update<'a>(&'a self, row: &'a Transfer) -> Option<&'a Service> {
+        let name = &row.volumes[0];
+        self.services_mounting(name).find(|service| {
+            let mut tasks = self.tasks_with_files(service, name, row.node);
+            tasks.retain(|task| task.is_wanted());
+            let is_paused = self.revisions(service.id).last().is_some_and(|last| last.state == UpdateState::Paused);
+            let is_stopped = service.spec.replicas() == 0 && service.spec.mode != Mode::Global;
+            let is_outdated = |task: &&Task| task.spec_version != service.spec_version && !self.is_withdrawn(task);
+            tasks.iter().any(is_outdated) || (is_stopped && is_paused && !self.goes_back(service))
+        })
+    }
 }
 
-/// Cancels the withdrawn tasks that wait for the files of a transfer, and lets their updates go on.
+/// Cancels the withdrawn tasks that wait for the files of a transfer, and lets the updates that go back continue.
 pub(super) fn cancel_tasks(apply: &mut Apply<'_>, row: &Transfer) {
-    let state = &*apply.state;
     let name = &row.volumes[0];
-    let slots = state.services_mounting(name).flat_map(|it| state.slots(it.id).map(|(slot, _)| (it.id, slot)));
-    let incumbents = slots.filter_map(|(service, slot)| state.incumbent(service, slot));
-    let withdrawn: Vec<Task> =
-        incumbents.filter(|task| is_bound_to(state, task, name) && state.is_withdrawn(task)).cloned().collect();
-    for task in withdrawn {
-        if task.is_wanted() {
-            apply.set_desired(task.id, Desired::Stopped, Cause::Update);
+    for service in apply.state.services_mounting(name).cloned().collect::<Vec<_>>() {
+        let state = &*apply.state;
+        let tasks = state.tasks_with_files(&service, name, row.node);
+        let withdrawn =
+            Vec::from_iter(tasks.iter().filter(|it| it.is_wanted() && state.is_withdrawn(it)).map(|it| it.id));
+        // The earlier release may have failed with the earlier files. A step that has failed waits for a user.
+        let continues = !tasks.is_empty() && state.goes_back(&service) && !service.spec.runs_once();
+        for id in withdrawn {
+            apply.set_desired(id, Desired::Stopped, Cause::Update);
         }
-        // An update that is not paused is refused, and needs nothing.
-        let _ = updates::set_update_paused(apply, task.service, false);
+        if continues {
+            // An update that is not paused is refused, and needs nothing.
+            let _ = updates::set_update_paused(apply, service.id, false);
+        }
     }
 }

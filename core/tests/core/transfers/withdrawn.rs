@@ -1,12 +1,12 @@
 //! The release that starts on restored files while an update has not ended.
 
-use goat_core::model::TaskId;
 use goat_core::model::transfer::TransferPhase;
-use goat_core::state::command::Action;
+use goat_core::model::{Mode, ServiceSpec, TaskId, TaskState};
+use goat_core::state::command::{Action, TaskReport};
 
 use super::targets::forced_restore;
 use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running};
-use crate::support::Leader;
+use crate::support::{Leader, on_node, report_of};
 use crate::volumes::mounting;
 
 const PAUSE: Action = Action::SetUpdatePaused { id: DB, paused: true };
@@ -17,7 +17,11 @@ fn set_image(leader: &mut Leader, image: &str) {
 
 /// Returns a cluster in which these releases have completed in turn.
 fn after_releases(images: &[&str]) -> Leader {
-    let mut leader = running(mounting("data", 1));
+    after_releases_of(mounting("data", 1), images)
+}
+
+fn after_releases_of(spec: ServiceSpec, images: &[&str]) -> Leader {
+    let mut leader = running(spec);
     leader.done(crate::files::create("password", 9));
     for image in images {
         set_image(&mut leader, image);
@@ -103,4 +107,41 @@ fn a_service_that_was_stopped_during_a_paused_update_returns_with_the_earlier_re
         }
         assert_eq!(leader.state.spec_of(leader.newest(DB, 1)).map(|spec| spec.image.as_str()), Some("app:good"));
     }
+}
+
+#[test]
+fn a_withdrawn_release_that_no_volume_ties_does_not_start_on_restored_files() {
+    let mut global = ServiceSpec { mode: Mode::Global, ..mounting("data", 1) };
+    global.placement.constraints = vec![on_node("w1")];
+    let mut leader = after_releases_of(global, &["app:good", "app:bad"]);
+    set_image(&mut leader, "app:good");
+    leader.done(PAUSE);
+    leader.run_workers();
+    assert_eq!(images_after_restore(&mut leader), ["app:good"]);
+}
+
+#[test]
+fn a_restore_stops_no_release_whose_predecessor_cannot_start() {
+    let mut leader = after_releases(&["app:good", "app:bad"]);
+    set_image(&mut leader, "app:good");
+    leader.settle();
+    let report = report_of(leader.newest(DB, 1).id, TaskState::Failed, leader.now_ms);
+    let report = TaskReport { exit_code: None, error: Some("no such image".into()), ..report };
+    leader.done(Action::ReportTasks { node: SOURCE, reports: vec![report] });
+    leader.settle();
+    assert!(forced_restore(&leader, None).is_err_and(|text| text.contains("cannot start: no such image")));
+    leader.done(Action::ScaleService { id: DB, replicas: 0 });
+    leader.run_workers();
+    assert!(forced_restore(&leader, None).is_ok());
+}
+
+#[test]
+fn a_restore_at_0_replicas_warns_of_the_release_that_a_paused_update_starts() {
+    let mut leader = after_releases(&["app:bad"]);
+    set_image(&mut leader, "app:corrected");
+    leader.done(PAUSE);
+    leader.done(Action::ScaleService { id: DB, replicas: 0 });
+    leader.run_workers();
+    assert_eq!(images_after_restore(&mut leader), [""; 0]);
+    assert!(warning(&leader).contains("the release from before it starts"), "{}", warning(&leader));
 }

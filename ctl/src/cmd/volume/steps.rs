@@ -146,7 +146,7 @@ pub(super) async fn name_paused(context: &CommandContext, names: &[&String]) -> 
     for service in context.client.list_services(None).await?.services {
         let is_paused = service.revision.as_ref().is_some_and(|it| it.state() == Some(UpdateState::Paused));
         let name = name_of(&service);
-        if is_paused && service.replicas_running > 0 && names.iter().any(|other| *other == name) {
+        if is_paused && names.iter().any(|other| *other == name) {
             print_stderr(&format!(
                 "warning: the update of {name} is paused, so the release from before it may use the new data; if that release must \
                  not, run `goatctl service resume {name}` afterwards"
