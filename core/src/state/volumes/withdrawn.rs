@@ -4,10 +4,9 @@
 //! keeps its spec until an update reaches it, and the later release would then migrate the restored files again. An update that goes
 //! forward is different: it may be the one that has failed, and the release from before it must return.
 
-use super::is_bound_to;
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
-use crate::model::{Cause, Desired, Mode, Mount, NodeId, ServiceSpec, Task, TaskState, UpdateState, Version, volume};
+use crate::model::{Cause, Desired, Mode, NodeId, ServiceSpec, Task, TaskState, UpdateState, Version, volume};
 use crate::state::apply::Apply;
 use crate::state::revisions::can_keep_tasks;
 use crate::state::{Service, State, updates};
@@ -51,13 +50,16 @@ impl State {
         self.transfers.ended.values().any(has_replaced_files) && self.is_withdrawn(task)
     }
 
-    /// Whether a task would use the files that a volume gets on a node. That of a global service does so only on that node.
+    /// Whether a task could write the files that a volume gets on a node. That of a global service does so only on that node.
     fn gets_files(&self, task: &Task, name: &str, node: NodeId) -> bool {
         let Some(spec) = self.spec_of(task) else { return false };
         let is_there = task.node.is_none_or(|own| own == node) && self.is_slot_of_node(spec, task.slot, node);
-        let is_untied = |mount: &&Mount| volume::binding_mounts(spec).all(|binding| binding != *mount);
-        let mut untied = volume::local_mounts(spec).filter(is_untied);
-        is_bound_to(self, task, name) || (is_there && untied.any(|mount| volume::may_be_named(mount, spec, name)))
+        volume::local_mounts(spec).filter(|mount| !mount.read_only).any(|mount| {
+            match volume::binding_mounts(spec).any(|binding| binding == mount) {
+                true => volume::name_of(mount, spec, task, None) == name,
+                false => is_there && volume::may_be_named(mount, spec, name),
+            }
+        })
     }
 
     /// Returns the newest task of each slot of a service that [gets the files](Self::gets_files).
@@ -66,15 +68,15 @@ impl State {
         incumbents.filter(|task| self.gets_files(task, name, node)).collect()
     }
 
-    /// Refuses to stop a withdrawn release that serves, while the earlier one could not start with any data.
+    /// Refuses to stop a withdrawn release that serves, while the earlier one cannot be placed or prepared.
     pub(crate) fn check_earlier_release(&self, name: &str, node: NodeId) -> Result<(), String> {
         for service in self.services_mounting(name) {
             let tasks = self.tasks_with_files(service, name, node);
             let is_serving = tasks.iter().any(|task| task.is_ready() && self.is_withdrawn(task));
             if let Some(problem) = self.obstacle_to_update(service).filter(|_| is_serving) {
                 return Err(format!(
-                    "{0} is going back to an earlier release, which cannot start: {problem}; correct that, and run `goatctl service \
-                     resume {0}`; or stay with the later release by `goatctl service rollback {0}`; or scale {0} to 0",
+                    "{0} is going back to an earlier release, which cannot start: {problem}; to keep the later release away from the new \
+                     files, run `goatctl service scale {0} 0` first; to stay with it, run `goatctl service rollback {0}` first",
                     service.spec.name
                 ));
             }
@@ -82,18 +84,16 @@ impl State {
         Ok(())
     }
 
-    /// Returns why the last task of an update has not got as far as its program. The wait for a step does not count: the step may have
-    /// failed because of the data.
+    /// Returns why the last task of an update has not got as far as its program.
     fn obstacle_to_update(&self, service: &Service) -> Option<&str> {
         let since_ms = self.revisions(service.id).last()?.created_at_ms;
         let is_of_update = |task: &&Task| task.spec_version == service.spec_version && task.created_at_ms >= since_ms;
         let attempts = self.tasks_of_service(service.id).filter(is_of_update);
         let last = attempts.filter(|task| task.error.is_some() || task.started_at_ms.is_some());
         let last = last.max_by_key(|task| (task.created_at_ms, task.attempt))?;
-        let has_no_node = last.node.is_none() && service.spec.placement.after.is_empty();
         let has_no_container =
             last.state == TaskState::Failed && last.started_at_ms.is_none() && last.exit_code.is_none();
-        last.error.as_deref().filter(|_| has_no_node || has_no_container)
+        last.error.as_deref().filter(|_| last.node.is_none() || has_no_container)
     }
 
     /// Returns a service whose release from before an unfinished update starts on the files of a transfer, now or with a scale-up.

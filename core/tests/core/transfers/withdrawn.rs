@@ -1,12 +1,12 @@
 //! The release that starts on restored files while an update has not ended.
 
 use goat_core::model::transfer::TransferPhase;
-use goat_core::model::{Mode, ServiceSpec, TaskId, TaskState};
+use goat_core::model::{Mode, RestartCondition, ServiceSpec, TaskId, TaskState};
 use goat_core::state::command::{Action, TaskReport};
 
 use super::targets::forced_restore;
 use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, lose, running};
-use crate::support::{Leader, on_node, report_of};
+use crate::support::{Leader, on_node, report_of, restarting, spec};
 use crate::volumes::mounting;
 
 const PAUSE: Action = Action::SetUpdatePaused { id: DB, paused: true };
@@ -144,4 +144,31 @@ fn a_restore_at_0_replicas_warns_of_the_release_that_a_paused_update_starts() {
     leader.run_workers();
     assert_eq!(images_after_restore(&mut leader), [""; 0]);
     assert!(warning(&leader).contains("the release from before it starts"), "{}", warning(&leader));
+}
+
+#[test]
+fn a_withdrawn_release_returns_to_files_that_it_only_reads() {
+    let mut reader = mounting("data", 1);
+    reader.mounts[0].read_only = true;
+    let mut leader = after_releases_of(reader, &["app:good", "app:bad"]);
+    set_image(&mut leader, "app:good");
+    leader.done(PAUSE);
+    leader.run_workers();
+    assert_eq!(images_after_restore(&mut leader), ["app:bad"]);
+}
+
+#[test]
+fn a_restore_stops_no_release_whose_predecessor_waits_for_a_step() {
+    let mut leader = after_releases(&[]);
+    let step = leader.start(2, restarting(RestartCondition::No, spec("step", 1)));
+    leader.end_newest(step, 1, TaskState::Complete);
+    for image in ["app:good", "app:bad"] {
+        leader.update(DB, |spec| (spec.image, spec.placement.after) = (image.into(), vec!["step".into()]));
+        leader.run_workers_for(60_000, 10_000);
+    }
+    leader.update(step, |spec| spec.image = "app:good".into());
+    set_image(&mut leader, "app:good");
+    leader.run_workers();
+    leader.end_newest(step, 1, TaskState::Failed);
+    assert!(forced_restore(&leader, None).is_err_and(|text| text.contains("until step has completed")));
 }
