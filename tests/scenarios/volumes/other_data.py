@@ -132,15 +132,18 @@ def test_a_step_that_runs_during_a_restore_is_named_by_both_commands(cluster: Cl
     expect((directory / "restore.log").read_text(), "shop-web-pre-start-1 has completed during the load")
 
 
-def test_a_restore_names_a_client_whose_update_is_paused(cluster: Cluster, project: Project, directory: Path) -> None:
+@pytest.mark.parametrize(("method", "at_risk"), [(DUMP, "shop-web"), (["--pause"], "shop-db, shop-web")], ids=["dump", "files"])
+def test_a_restore_names_the_services_that_a_paused_update_has_not_reached(
+    cluster: Cluster, project: Project, directory: Path, method: list[str], at_risk: str
+) -> None:
     deploy(project, service("data:/data"), "rows")
-    cluster.goatctl(*backup(directory / "store", *DUMP))
+    cluster.goatctl(*backup(directory / "store", *method))
     start_first = {"update_config": {"order": "start-first", "monitor": "1s"}}
     project.write({"db": service("data:/data"), "web": service(deploy=start_first)}, volumes=VOLUMES)
     project.apply()
     project.write({"db": service("data:/data"), "web": service(script="exit 1", deploy=start_first)}, volumes=VOLUMES)
     expect(project.refusal(), "was paused")
-    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, "`goatctl service resume shop-web` afterwards")
+    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, f"shop-web is paused, so {at_risk} may use")
 
 
 def test_no_import_goes_into_a_local_twin_of_a_volume_on_a_server(cluster: Cluster, directory: Path) -> None:

@@ -13,7 +13,7 @@ use self::empty_start::{
 };
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, missing_task, nested, parts, set_aside, steps};
+use super::{databases, missing_task, nested, parts, paused_updates, set_aside, steps};
 use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
@@ -60,6 +60,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     }
     describe_risks(&name, &load_command, &known, wait.wait.quiet);
     let volumes = context.client.list_volumes().await?;
+    paused_updates::confirm(context, new_name.as_ref().unwrap_or(&name), &volumes, !load_command.is_empty()).await?;
     if !load_command.is_empty()
         && new_name.is_none()
         && let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it))
@@ -186,9 +187,6 @@ pub(super) async fn warn_about_users(
         let services = current_services(context).await?;
         nested::warn(services.iter().map(|it| &it.spec), volume, "files that arrive for those paths stay hidden");
     }
-    // The managers choose the release of the tasks that they stop for the volume.
-    let mounting = steps::services_of(volumes, volume);
-    steps::name_paused(context, &Vec::from_iter(users.iter().filter(|name| !mounting.contains(name)))).await?;
     steps::name_completed(context, volume, &users).await
 }
 

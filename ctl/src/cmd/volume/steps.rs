@@ -1,7 +1,7 @@
 //! The services that have prepared a volume once, and whose work is gone when it gets other data. The steps of `pre_start` run again
 //! for the dump of a lost volume. Otherwise the user decides: a migration may be the reason for a restore.
 
-use goat_core::model::{RestartCondition, ServiceId, ServiceSpec, TaskState, UpdateState};
+use goat_core::model::{RestartCondition, ServiceId, ServiceSpec, TaskState};
 use goat_core::service_restore::CurrentService;
 use goat_proto::convert::parse_enum;
 use goat_proto::v1::{ListTasksRequest, ServiceReply, Task, Transfer, Volume};
@@ -12,7 +12,6 @@ use crate::cmd::service::{wait_for_completion, wait_until_converged};
 use crate::cmd::update;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
-use crate::rows::name_of;
 use crate::wait::{ChangeKind, CompletionWait, WaitOutcome};
 
 /// The restarts that run the steps of `pre_start` again.
@@ -134,22 +133,6 @@ pub(super) async fn name_overtaken(context: &CommandContext, transfer: &Transfer
                 spec.name,
                 transfer.kind,
                 repeating_command(&spec)
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Names those of the services whose tasks may be of a release that the user has taken back. One that migrates at its start would do so
-/// again after a crash.
-pub(super) async fn name_paused(context: &CommandContext, names: &[&String]) -> Result<(), Failure> {
-    for service in context.client.list_services(None).await?.services {
-        let is_paused = service.revision.as_ref().is_some_and(|it| it.state() == Some(UpdateState::Paused));
-        let name = name_of(&service);
-        if is_paused && names.iter().any(|other| *other == name) {
-            print_stderr(&format!(
-                "warning: the update of {name} is paused, so the release from before it may use the new data; if that release must \
-                 not, run `goatctl service resume {name}` afterwards"
             ));
         }
     }
