@@ -24,10 +24,25 @@ const FAILURES: [&str; 11] = [
     ": no space left on device",
 ];
 /// The word for an error in PostgreSQL's translations, in lower case. A colon and two blanks follow it.
-const TRANSLATED_ERRORS: [&str; 9] =
-    ["fehler", "erreur", "errore", "fel", "ошибка", "помилка", "შეცდომა", "오류", "错误"];
-/// The beginnings of lines with which psql after `2>&1`, mysql and redis-cli report a failure on their standard output.
-const STANDARD_FAILURES: [&str; 5] = ["ERROR:", "ERROR ", "psql:", "ERR ", "(error) "];
+const TRANSLATED_ERRORS: [&str; 14] = [
+    "fehler",
+    "erreur",
+    "errore",
+    "erro",
+    "fel",
+    "błąd",
+    "hata",
+    "ошибка",
+    "помилка",
+    "შეცდომა",
+    "오류",
+    "错误",
+    "錯誤",
+    "エラー",
+];
+/// The beginnings of lines with which PostgreSQL's clients after `2>&1`, mysql and redis-cli report a failure on their standard output.
+const STANDARD_FAILURES: [&str; 8] =
+    ["ERROR:", "ERROR ", "psql:", "pg_restore:", "dropdb:", "createdb:", "ERR ", "(error) "];
 /// The beginnings and ends of errors after which all data is there. Each load of `pg_dumpall` has some of the first three, and
 /// `mysqldump` has the fourth for a user who is not root. bash has the last if the image lacks the locale in `LC_ALL`.
 const HARMLESS: [(&str, &str); 5] = [
@@ -195,7 +210,11 @@ impl ErrorOutput {
 
     fn end_line(&mut self) {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
-        let may_report = !self.is_standard_output || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
+        let begins_translated =
+            line.split_once(":  ").is_some_and(|(word, _)| TRANSLATED_ERRORS.contains(&&*word.to_lowercase()));
+        let may_report = !self.is_standard_output
+            || begins_translated
+            || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
         let is_rejection = is_redis_rejection(&line);
         if is_rejection
             || (may_report && reports_failure(&line))
@@ -278,6 +297,7 @@ mod tests {
             "invalid command \\N",
             "2027-01-01T03:00:00.000+0000\tcontinuing through error: E11000 duplicate key",
             "FEHLER:  Relation »orders« existiert bereits",
+            "ERRO:  relação \"orders\" já existe",
             "psql:<stdin>:41: ОШИБКА:  отношение уже существует",
         ] {
             assert!(verdict(line).is_err_and(|text| text.ends_with(line)), "{line}");
@@ -306,14 +326,25 @@ mod tests {
             output.check("load", 0).is_err()
         };
         assert!(
-            ["ERROR:  no such table", "psql:<stdin>:4: ERROR:  no such table", "ERR unknown command"]
-                .into_iter()
-                .all(is_failure)
+            [
+                "ERROR:  no such table",
+                "psql:<stdin>:4: ERROR:  no such table",
+                "ERR unknown command",
+                "pg_restore: error: could not execute query",
+                "BŁĄD:  relacja"
+            ]
+            .into_iter()
+            .all(is_failure)
         );
         assert!(
-            !["1 | error: a row of a log", "psql:<stdin>:4: NOTICE:  skipping", "errors: 0, replies: 9"]
-                .into_iter()
-                .any(is_failure)
+            ![
+                "1 | error: a row of a log",
+                "psql:<stdin>:4: NOTICE:  skipping",
+                "errors: 0, replies: 9",
+                "pg_restore: creating TABLE \"public.error\""
+            ]
+            .into_iter()
+            .any(is_failure)
         );
     }
 
