@@ -31,6 +31,7 @@ const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)"
 const COUNT_PREFIX: &str = "goat-unread ";
 const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
 const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01";
+const TAR_HEADER_BYTES: u64 = 512;
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 /// Time to write that padding after the end of the command.
@@ -175,7 +176,12 @@ fn reads_one_archive(command_line: &str) -> bool {
 
 /// Whether another archive begins in the part of a dump that may pass for padding, or that a program reads ahead.
 async fn ends_with_further_archive(dump: &mut tokio::fs::File, dump_bytes: u64) -> std::io::Result<bool> {
-    dump.seek(SeekFrom::Start(dump_bytes.saturating_sub(2 * MAX_UNREAD_BYTES).max(1))).await?;
+    let mut start = Vec::new();
+    dump.rewind().await?;
+    (&mut *dump).take(TAR_HEADER_BYTES).read_to_end(&mut start).await?;
+    // An archive of `pg_dump -Ft` has its mark after the header of its first file.
+    let first_mark = if start.starts_with(b"toc.dat\0") { TAR_HEADER_BYTES } else { 0 };
+    dump.seek(SeekFrom::Start(dump_bytes.saturating_sub(2 * MAX_UNREAD_BYTES).max(first_mark + 1))).await?;
     let mut end = Vec::new();
     dump.read_to_end(&mut end).await?;
     Ok(end.windows(START_OF_POSTGRES_ARCHIVE.len()).any(|bytes| bytes == START_OF_POSTGRES_ARCHIVE))
@@ -244,6 +250,17 @@ mod tests {
         assert!(
             reads_one_archive("pg_restore -d app") && !reads_one_archive("sh -c pg_restore -d app && cat >/dev/null")
         );
+    }
+
+    #[tokio::test]
+    async fn the_mark_in_a_tar_archive_of_pg_dump_begins_no_second_one() {
+        let archive = [&b"toc.dat"[..], &[0; 505], START_OF_POSTGRES_ARCHIVE, b"rows"].concat();
+        for count in [1, 2] {
+            let mut dump = tokio::fs::File::from(tempfile::tempfile().expect("a temporary file"));
+            let data = archive.repeat(count);
+            dump.write_all(&data).await.expect("there is space");
+            assert_eq!(ends_with_further_archive(&mut dump, data.len() as u64).await.ok(), Some(count == 2));
+        }
     }
 
     #[test]
