@@ -47,6 +47,7 @@ pub mod stack;
 pub mod stats;
 pub mod status;
 pub mod task;
+mod unfinished_updates;
 pub mod update;
 pub mod volume;
 mod volume_sizes;

@@ -47,7 +47,7 @@ pub(super) fn kept_spec_version(state: &State, task: &Task) -> Option<Version> {
         UpdateState::Updating => state.has_handovers() && is_worth_keeping(state, service, task),
         _ => false,
     };
-    (is_kept && !state.is_withdrawn_from_its_files(task)).then_some(task.spec_version)
+    is_kept.then_some(task.spec_version)
 }
 
 /// Whether the spec of a task could serve again in its slot: it has run there, its revision has not failed, and the restart
@@ -71,12 +71,6 @@ pub(super) fn spec_version_before_pause(state: &State, service: &Service, slot: 
     }
     let paused = state.revisions(service.id).last().filter(|last| last.state == UpdateState::Paused)?;
     let previous = state.previous_revision(service.id)?;
-    // A user who has taken a release back, and stopped all its tasks, may have restored the data from before it.
-    let has_task =
-        || state.tasks_of_service(service.id).any(|it| it.spec_version == previous.spec_version && it.is_wanted());
-    if state.goes_back_from(service, previous.spec_version) && !has_task() {
-        return None;
-    }
     (previous.spec_version != paused.spec_version).then_some(previous.spec_version)
 }
 

@@ -209,11 +209,6 @@ fn remedy_for_failed_update(state: &State, service: &Service) -> String {
     if let Some(owner) = state.services().find(|other| !other.removed && other.spec.placement.after.contains(name)) {
         return format!("`goatctl apply` of a corrected or the earlier file lets {} go on", owner.spec.name);
     }
-    if state.goes_back(service) {
-        return format!(
-            "if the earlier release cannot use the data, restore a backup; `goatctl service rollback {name}` returns to the later release"
-        );
-    }
     format!("`goatctl service rollback {name}` takes it back")
 }
 

@@ -9,7 +9,6 @@ pub(super) mod reports;
 mod successors;
 mod transfer_rules;
 pub(super) mod transfers;
-mod withdrawn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -152,7 +152,6 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 /// volumes of a lost node are restored one after the other.
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     volumes.iter().try_for_each(|name| check_reaches_writers(state, name, node))?;
-    volumes.iter().try_for_each(|name| state.check_earlier_release(name, node.id))?;
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
     let is_other_home =
@@ -385,8 +384,7 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }
-    let warning = unclean_stop(state, row).or_else(|| unfinished_update(state, row));
-    if let Some(warning) = warning.filter(|_| state.format() >= LIVES_FORMAT) {
+    if let Some(warning) = unclean_stop(state, row).filter(|_| state.format() >= LIVES_FORMAT) {
         progress.warning = with_warning(&progress.warning, &warning);
     }
     // A failure has no progress, so the findings about a backup are recorded first.
@@ -476,19 +474,6 @@ fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
         let exit_code = ended.exit_code.filter(|_| ended.stop_cause == Some(Cause::Transfer))?;
         Some(format!("{}.{} {}", spec.name, task.slot, stops::problem(spec, exit_code, copy)?))
     })
-}
-
-/// Returns the warning about a release that starts on restored or imported files, although an update is about to replace it.
-fn unfinished_update(state: &State, row: &Transfer) -> Option<String> {
-    let replaces_files = matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. });
-    if !replaces_files || row.phase != TransferPhase::Copying {
-        return None;
-    }
-    let spec = &state.service_behind_its_update(row)?.spec;
-    Some(format!(
-        "the update of {0} has not ended, so the release from before it starts on these files; see `goatctl service history {0}`",
-        spec.name
-    ))
 }
 
 /// Returns the next change that time alone causes: a scheduled backup, or the end of a wait.

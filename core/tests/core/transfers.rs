@@ -8,7 +8,6 @@ mod reinstalls;
 mod successors;
 mod targets;
 mod turns;
-mod withdrawn;
 
 use goat_core::codec::FORMAT;
 use goat_core::model::transfer::{TransferChange, TransferPhase};

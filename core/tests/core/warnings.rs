@@ -72,26 +72,19 @@ fn paused_and_stalled_updates_are_named() {
 }
 
 #[test]
-fn the_remedy_of_a_failed_update_starts_no_release_without_its_step_or_on_its_own_again() {
-    let remedy = |images: &[&str], is_step: bool| {
+fn the_remedy_of_a_failed_step_starts_no_release_without_it() {
+    for (is_step, expected) in
+        [(false, "`goatctl service rollback web` takes it back"), (true, "the earlier file lets owner go on")]
+    {
         let mut leader = leader_with(1, |spec| spec.update.monitor_ms = 5_000);
         let mut owner = plain_spec("owner", 0);
         owner.placement.after.extend(is_step.then(|| "web".to_owned()));
         leader.start(2, owner);
-        for image in images {
-            leader.run_workers_for(60_000, 10_000);
-            leader.update(WEB, |spec| spec.image = (*image).into());
-        }
+        leader.run_workers_for(60_000, 10_000);
+        leader.update(WEB, |spec| spec.image = "app:2".into());
         leader.run_workers();
         leader.end_newest(WEB, 1, TaskState::Failed);
-        warnings(&leader).join("\n")
-    };
-    for (images, is_step, expected) in [
-        (&["app:a"][..], false, "`goatctl service rollback web` takes it back"),
-        (&["app:a"], true, "the earlier file lets owner go on"),
-        (&["app:a", "app:b", "app:a"], false, "returns to the later release"),
-    ] {
-        let text = remedy(images, is_step);
+        let text = warnings(&leader).join("\n");
         assert!(text.contains(expected), "{text}");
     }
 }

@@ -38,6 +38,7 @@ use super::network;
 use super::restore::current_services;
 use super::what_if::Preview;
 use crate::cli::{ApplyArgs, ResolveImages};
+use crate::cmd::unfinished_updates;
 use crate::cmd::volume::transfer;
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, plan};
@@ -62,7 +63,7 @@ struct Additions {
 }
 
 impl Additions {
-    /// Names the risks to data that only the nodes could find.
+    /// Names the risks to data that show only after the rollout.
     async fn after_success(
         &self,
         context: &CommandContext,
@@ -71,6 +72,7 @@ impl Additions {
         findings: &mut Findings,
     ) -> Result<(), Failure> {
         self.sent.report_conflicts(&context.client).await;
+        unfinished_updates::name_paused(&context.client, &Vec::from_iter(planned.iter().map(|it| &it.name))).await?;
         image_volumes::check_pulled(&context.client, planned, before, findings).await
     }
 

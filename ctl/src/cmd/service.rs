@@ -61,7 +61,10 @@ pub async fn scale(
     flags: &ConvergeFlags,
 ) -> Result<(), Failure> {
     let before = match get(context, reference.clone(), &ReadFlags { stale: false }).await {
-        Ok(service) => spec_of(service.spec.as_ref()).ok(),
+        Ok(service) => {
+            super::unfinished_updates::confirm_start(&service, replicas)?;
+            spec_of(service.spec.as_ref()).ok()
+        }
         Err(failure) if failure.exit == Exit::Unreachable => return Err(failure),
         // The change has its own refusals.
         Err(_) => None,

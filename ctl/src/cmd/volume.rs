@@ -9,7 +9,6 @@ pub mod last_copy;
 mod missing_task;
 mod nested;
 pub mod parts;
-mod paused_updates;
 pub mod restore;
 mod set_aside;
 mod steps;

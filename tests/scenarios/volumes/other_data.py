@@ -143,7 +143,32 @@ def test_a_restore_names_the_services_that_a_paused_update_has_not_reached(
     project.apply()
     project.write({"db": service("data:/data"), "web": service(script="exit 1", deploy=start_first)}, volumes=VOLUMES)
     expect(project.refusal(), "was paused")
-    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, f"shop-web is paused, so {at_risk} may use")
+    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, f"shop-web has not ended, so {at_risk} may use")
+
+
+def test_the_manual_leads_back_from_a_release_that_migrates_at_its_start(cluster: Cluster, project: Project, directory: Path) -> None:
+    earlier = service("data:/data", script=f"[ -e /data/migrated ] && exit 1; {IDLE}")
+    earlier["deploy"]["update_config"]["monitor"] = "2s"
+    deploy(project, earlier, "rows")
+    cluster.goatctl(*backup(directory / "store", "--pause"))
+    deploy(project, service("data:/data", script=f"touch /data/migrated; {IDLE}"), "later")
+    project.write({"db": earlier}, volumes=VOLUMES)
+    expect(project.refusal(), "was paused")
+    cluster.goatctl("service", "scale", "shop-db", 0, *NOW)
+    expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, "has not ended; before you scale up")
+    expect(project.apply(), "`goatctl service resume shop-db`")
+    cluster.goatctl("service", "resume", "shop-db", *NOW)
+    assert "warning" not in cluster.attempt("service", "scale", "shop-db", 1, *NOW).stderr
+    assert project.inside("db", "ls /data; cat /data/db").split() == ["db", "rows"]
+
+
+def test_a_scale_up_names_the_release_that_a_paused_update_starts(cluster: Cluster, project: Project) -> None:
+    deploy(project, service("data:/data"), "rows")
+    project.write({"db": service("data:/data", script="exit 1", deploy={"update_config": {"monitor": "2s"}})}, volumes=VOLUMES)
+    expect(project.refusal(), "was paused")
+    cluster.goatctl("service", "scale", "shop-db", 0, *NOW)
+    expect(cluster.attempt("service", "scale", "shop-db", 1, *NOW).stderr, "get the release from before it")
+    assert project.inside("db", "cat /data/db") == "rows"
 
 
 def test_no_import_goes_into_a_local_twin_of_a_volume_on_a_server(cluster: Cluster, directory: Path) -> None:

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{backups, successors, withdrawn};
+use super::{backups, successors};
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupSettings, Retention, VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
@@ -199,7 +199,6 @@ fn complete_phase(apply: &mut Apply<'_>, mut row: Transfer) {
             set_aside_unsaved_copies(apply, &row.volumes[0], Some(backup));
             switch_node(apply, &row.volumes[0], row.node, true);
             continue_restored_life(apply, &row);
-            withdrawn::cancel_tasks(apply, &row);
             restart_failed_servers(apply, &row);
             TransferPhase::Done
         }
@@ -208,7 +207,6 @@ fn complete_phase(apply: &mut Apply<'_>, mut row: Transfer) {
             set_aside_unsaved_copies(apply, name, None);
             switch_node(apply, name, row.node, true);
             set_life(apply, name, row.node, row.progress.life.unwrap_or(row.new_life()));
-            withdrawn::cancel_tasks(apply, &row);
             restart_failed_servers(apply, &row);
             TransferPhase::Done
         }

@@ -19,7 +19,7 @@ fn forced_move(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, St
     plan_move(&leader.state, TransferId::from_bits(2), &request)
 }
 
-pub fn forced_restore(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
+fn forced_restore(leader: &Leader, to: Option<NodeId>) -> Result<TransferChange, String> {
     let backup = BackupReference { store: store(), volume: "data".into(), snapshot: String::new() };
     plan_replacement(&leader.state, TRANSFER, "data".into(), to, TransferWork::Restore { backup, overwrites: true })
 }

@@ -49,9 +49,10 @@ pub async fn import(context: &CommandContext, mut args: VolumeImportArgs) -> Res
         node: args.to.clone().unwrap_or_default(),
         force: args.force,
     };
-    if request.force && args.to.is_some() {
+    if request.force {
         let volumes = client.list_volumes().await?;
         set_aside::confirm_replacement(&volumes, std::slice::from_ref(&request.volume), &request.node)?;
+        restore::confirm_releases(context, &request.volume, &volumes, false).await?;
     }
     let started = client.unary(request, TransfersClient::import_volume).await?;
     let (sender, parts) = mpsc::channel(QUEUED_PARTS);

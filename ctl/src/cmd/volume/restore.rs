@@ -13,11 +13,12 @@ use self::empty_start::{
 };
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, missing_task, nested, parts, paused_updates, set_aside, steps};
+use super::{databases, missing_task, nested, parts, set_aside, steps};
 use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
 use crate::cmd::restore::current_services;
+use crate::cmd::unfinished_updates;
 use crate::command_context::CommandContext;
 use crate::compose::other_volume_name;
 use crate::exit::{Failure, print_stderr};
@@ -60,7 +61,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     }
     describe_risks(&name, &load_command, &known, wait.wait.quiet);
     let volumes = context.client.list_volumes().await?;
-    paused_updates::confirm(context, new_name.as_ref().unwrap_or(&name), &volumes, !load_command.is_empty()).await?;
+    confirm_releases(context, new_name.as_ref().unwrap_or(&name), &volumes, !load_command.is_empty()).await?;
     if !load_command.is_empty()
         && new_name.is_none()
         && let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it))
@@ -98,6 +99,18 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         }
         false => failure,
     })
+}
+
+/// Asks before the data of a volume changes during an update of its stack. A load restarts no task.
+pub(super) async fn confirm_releases(
+    context: &CommandContext,
+    volume: &str,
+    volumes: &[Volume],
+    is_load: bool,
+) -> Result<(), Failure> {
+    let mounting = steps::services_of(volumes, volume);
+    let users = steps::with_their_stacks(context, mounting).await?;
+    unfinished_updates::confirm_replacement(&context.client, &users, if is_load { &[] } else { mounting }).await
 }
 
 /// Says what a load command may leave undone.
