@@ -26,3 +26,13 @@ pub fn agrees(question: &str) -> Result<bool, Failure> {
 pub fn declines(question: &str) -> Result<bool, Failure> {
     Ok(can_ask() && !agrees(question)?)
 }
+
+/// Returns the failure of a command that a person has declined.
+pub fn refusal() -> Failure {
+    Failure::failed("nothing was changed: not confirmed")
+}
+
+/// Fails if a person says no.
+pub fn confirm(question: &str) -> Result<(), Failure> {
+    if declines(question)? { Err(refusal()) } else { Ok(()) }
+}

@@ -253,7 +253,7 @@ fn confirm(changes: usize) -> Result<(), Failure> {
     if confirmation::agrees(&format!("Change {changes} services?"))? {
         return Ok(());
     }
-    Err(Failure::failed("nothing was changed: not confirmed"))
+    Err(confirmation::refusal())
 }
 
 pub(super) fn wire_change(change: Change) -> ServiceChange {

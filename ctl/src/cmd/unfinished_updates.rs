@@ -9,7 +9,7 @@ use goat_core::model::text::list;
 use goat_proto::v1::Service;
 
 use crate::client::Client;
-use crate::cmd::confirmation;
+use crate::cmd::confirmation::confirm;
 use crate::exit::{Failure, print_stderr};
 use crate::rows::name_of;
 
@@ -26,10 +26,6 @@ fn is_unfinished(service: &Service) -> bool {
 fn is_paused(service: &Service) -> bool {
     let revision = service.revision.as_ref().filter(|_| is_unfinished(service));
     revision.is_some_and(|it| it.state() == Some(UpdateState::Paused) && !it.waits_after_canary)
-}
-
-fn confirm(question: &str) -> Result<(), Failure> {
-    if confirmation::declines(question)? { Err(Failure::failed("nothing was changed: not confirmed")) } else { Ok(()) }
 }
 
 /// Warns before a restore or an import, and asks on a terminal. `users` may read the data, and `restarted` start again with it.

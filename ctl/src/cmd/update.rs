@@ -177,8 +177,8 @@ async fn update_with_retries(
             let risks = changed_mounts::image_data_risks(&context.client, &old, &new).await?;
             risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
             // Released scripts rely on such an update, so only a person is asked.
-            if !risks.is_empty() && !patch.force && confirmation::declines("Update the service anyway?")? {
-                return Err(Failure::failed("nothing was changed: not confirmed"));
+            if !risks.is_empty() && !patch.force {
+                confirmation::confirm("Update the service anyway?")?;
             }
             changed_mounts::warn_about_earlier_copies(&context.client, &old.mounts, &new).await;
             ending_tasks::warn_about_scale_down(&context.client, &old, new.replicas()).await;

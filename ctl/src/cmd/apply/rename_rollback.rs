@@ -267,7 +267,7 @@ async fn check_right_to_return(
     if args.force || args.dry_run || !confirmation::declines("Rename it anyway?")? {
         return Ok(());
     }
-    Err(Failure::failed("nothing was changed: not confirmed").with_hint("let an admin apply the file"))
+    Err(confirmation::refusal().with_hint("let an admin apply the file"))
 }
 
 fn old_names(renames: &[Rename<'_>]) -> String {

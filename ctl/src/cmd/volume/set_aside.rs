@@ -39,7 +39,7 @@ pub(super) fn newer_copy_warnings(volumes: &[Volume], name: &str) -> Vec<String>
 /// Asks on a terminal before a copy is replaced. The refusal says how to save it.
 pub(super) fn confirm_loss_of(Volume { name, node, .. }: &Volume, question: &str) -> Result<(), Failure> {
     if confirmation::declines(question)? {
-        return Err(Failure::failed("nothing was changed: not confirmed")
+        return Err(confirmation::refusal()
             .with_hint(format!("`goatctl volume export {name} {name}-{node}.tar --node {node}` saves that copy")));
     }
     Ok(())
@@ -62,8 +62,7 @@ pub(super) async fn confirm_unrecorded(
                 "warning: this replaces the Docker volume {name} on {node}, which the cluster has not recorded"
             ));
             if confirmation::declines("Replace it?")? {
-                return Err(Failure::failed("nothing was changed: not confirmed")
-                    .with_hint("--as NAME restores into another volume"));
+                return Err(confirmation::refusal().with_hint("--as NAME restores into another volume"));
             }
         }
         // An older node or manager cannot answer.
