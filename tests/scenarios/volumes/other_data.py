@@ -14,6 +14,7 @@ from support.cluster import WORKERS, Cluster
 from support.programs import environment_with, expect
 from support.projects import IDLE, Project, project_cluster, service
 from support.restic import PASSWORD, restic
+from support.terminal import on_terminal
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
@@ -143,6 +144,8 @@ def test_a_restore_names_the_services_that_a_paused_update_has_not_reached(
     project.apply()
     project.write({"db": service("data:/data"), "web": service(script="exit 1", deploy=start_first)}, volumes=VOLUMES)
     expect(project.refusal(), "was paused")
+    assert on_terminal(cluster, "n", "volume", "restore", "data", "--force", *NOW) == 1
+    assert max(cluster.read("volume", "transfers"), key=lambda it: it["started_at"])["kind"] == "backup"
     expect(cluster.attempt("volume", "restore", "data", "--force", *NOW).stderr, f"shop-web has not ended, so {at_risk} may use")
 
 
@@ -167,6 +170,8 @@ def test_a_scale_up_names_the_release_that_a_paused_update_starts(cluster: Clust
     project.write({"db": service("data:/data", script="exit 1", deploy={"update_config": {"monitor": "2s"}})}, volumes=VOLUMES)
     expect(project.refusal(), "was paused")
     cluster.goatctl("service", "scale", "shop-db", 0, *NOW)
+    assert on_terminal(cluster, "n", "service", "scale", "shop-db", 1, *NOW) == 1
+    # A service that has replicas gets no warning, so this also shows that the answer has kept it at 0.
     expect(cluster.attempt("service", "scale", "shop-db", 1, *NOW).stderr, "get the release from before it")
     assert project.inside("db", "cat /data/db") == "rows"
 
