@@ -68,8 +68,10 @@ pub(super) fn awaited_replica<'a>(state: &'a State, row: &'a Transfer, now_ms: u
 fn return_deadline_ms(state: &State, row: &Transfer, task: &Task) -> Option<u64> {
     let spec = state.spec_of(task).filter(|_| task.is_wanted())?;
     let names: Vec<String> = binding_mounts(spec).map(|mount| name_of(mount, spec, task, None)).collect();
-    // A replica of the same volume cannot serve during the backup.
-    if row.volumes.iter().any(|name| names.contains(name)) {
+    // A replica of the same volume cannot serve during the backup, nor a companion that its own volume ties to that node.
+    let is_on_node = |name: &String| state.volumes().nodes_with(name).eq([row.node]);
+    let is_tied_companion = names.iter().any(is_on_node) && state.companions_of(row).contains(&task.service);
+    if row.volumes.iter().any(|name| names.contains(name)) || is_tied_companion {
         return None;
     }
     let has_stopped_slot = |other: &&Transfer| {
