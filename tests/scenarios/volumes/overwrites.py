@@ -170,6 +170,22 @@ def test_a_mount_with_a_device_does_not_get_the_plain_volume_of_its_name(cluster
     expect(project.refusal(), "is not the device")
 
 
+def test_a_plain_mount_does_not_get_the_tmpfs_that_a_removed_service_has_left(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "shop")
+    on_one_node = {"db": service("data:/data", deploy={"placement": {"constraints": ["node.hostname == w1"]}})}
+    project.write(on_one_node, volumes={"data": {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}}})
+    project.apply()
+    cluster.remove_services()
+    wait_until("the container is gone", lambda: json.loads(cluster.docker("w1", "containers/json?all=1")) == [])
+    project.write(on_one_node, volumes={"data": {}})
+    expect(project.refusal(), "exists on this node as a tmpfs")
+    project.write(on_one_node, volumes={"data": {"name": "lasting"}})
+    project.apply("--force")
+    project.inside("db", "echo rows >/data/db")
+    cluster.goatctl("service", "restart", "shop-db", "--monitor", "0")
+    assert project.inside("db", "cat /data/db") == "rows"
+
+
 @pytest.mark.parametrize("creator", ["person", "reader"])
 def test_a_volume_that_is_gone_and_created_again_displaces_no_backup(cluster: Cluster, directory: Path, creator: str) -> None:
     home = create_database(cluster)

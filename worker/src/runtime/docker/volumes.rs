@@ -132,6 +132,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         return Err(Error::failed(FailureReason::VolumeMissing, problem));
     }
     check_devices(runtime, request).await?;
+    check_is_not_in_memory(runtime, request).await?;
     compose_writers::check(runtime, request).await?;
     check_former_writers(runtime, request).await
 }
@@ -158,6 +159,30 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
                 FailureReason::CreateFailed,
                 format!(
                     "the volume {name} exists on this node, and is not the device {device:?} of the mount; give the volume a new name"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a volume that should keep data, and that an earlier mount with other options has created as a tmpfs.
+/// One that a person has created, or that another container has, is meant to be that.
+async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    for mount in volume::lasting_mounts(&request.spec).filter(|mount| !mount.read_only) {
+        let name = request.source_of(mount);
+        let found = call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(&name)).await?;
+        let is_tmpfs = |volume: &Volume| volume.options.get("type").is_some_and(|kind| kind == "tmpfs");
+        let is_left = found.is_some_and(|volume| is_tmpfs(&volume) && volume.labels.contains_key(labels::NODE));
+        let mut own_mounts = request.spec.mounts.iter().filter(|other| other.source == mount.source);
+        let is_declared = own_mounts.any(|other| other.volume.as_ref().is_some_and(|it| !it.options.is_empty()));
+        let states = ["created", "running", "paused", "restarting", "exited"];
+        if is_left && !is_declared && containers_with(runtime, &name, &states).await?.is_empty() {
+            return Err(Error::failed(
+                FailureReason::CreateFailed,
+                format!(
+                    "the volume {name} exists on this node as a tmpfs, so its files would end with each task; give the volume a new name, \
+                     or give the mount the options of a tmpfs"
                 ),
             ));
         }
