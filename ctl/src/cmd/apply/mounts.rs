@@ -202,12 +202,8 @@ impl Comparison<'_> {
 
     /// Returns the volumes that nothing mounts, and that have the name of this stack or the key of this volume.
     fn unused_volumes_like(&self, mount: &Mount) -> impl Iterator<Item = &String> {
-        let key = mount.source.get(self.stack.name.len()..).filter(|key| key.starts_with('_'));
-        // Compose keeps the `_` that the name of a stack cannot have.
-        let is_of_stack = |name: &str| {
-            let (start, rest) = name.split_at_checked(self.stack.name.len()).unwrap_or_default();
-            start.replace('_', "-") == self.stack.name && rest.starts_with('_')
-        };
+        let key = after_stack(&mount.source, &self.stack.name);
+        let is_of_stack = |name: &str| after_stack(name, &self.stack.name).is_some();
         let is_mounted = |name: &str| {
             let present =
                 self.current.iter().filter(|now| !now.removed && !self.is_pruned(&now.spec.name)).map(|now| &now.spec);
@@ -221,10 +217,19 @@ impl Comparison<'_> {
 
 /// Returns the part of a volume's name that stays when its stack gets another name.
 fn volume_key<'a>(mount: &'a Mount, spec: &ServiceSpec) -> Option<&'a str> {
-    let stack = spec.labels.get(STACK_LABEL)?;
-    let (start, key) = mount.source.split_at_checked(stack.len())?;
+    let key = after_stack(&mount.source, spec.labels.get(STACK_LABEL)?)?;
     // A project directory has either kind of volume, depending on whether it has files.
-    (start.replace('_', "-") == *stack).then(|| key.trim_start_matches("__copy").trim_start_matches("__data"))
+    Some(key.trim_start_matches("__copy").trim_start_matches("__data"))
+}
+
+/// Returns the rest of a volume's name that begins with a stack, from its `_`.
+/// Where the name of a stack has a `-`, Compose may have kept a `_`, or dropped a dot.
+fn after_stack<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {
+    let mut rest = volume;
+    for letter in stack.chars() {
+        rest = if letter == '-' { rest.strip_prefix(['-', '_']).unwrap_or(rest) } else { rest.strip_prefix(letter)? };
+    }
+    rest.starts_with('_').then_some(rest)
 }
 
 /// Whether two services have versions of one image.
@@ -252,4 +257,20 @@ fn has_content(packed: &[u8], target: &str, spec: &ServiceSpec) -> bool {
                 || (entry.size() == 0 && entry.path().is_ok_and(|path| is_mount_point(&path)))
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_has_its_stack_as_compose_writes_it() {
+        for name in ["example-com_data", "example_com_data", "examplecom_data"] {
+            assert_eq!(after_stack(name, "example-com"), Some("_data"), "{name}");
+        }
+        assert_eq!(after_stack("example-com__data.up", "example-com"), Some("__data.up"));
+        for name in ["example-company_data", "example_data", "data"] {
+            assert_eq!(after_stack(name, "example-com"), None, "{name}");
+        }
+    }
 }
