@@ -154,6 +154,17 @@ def test_the_steps_of_a_service_prepare_the_empty_volume_for_its_dump(cluster: C
     wait_until("the old copy is set aside", lambda: len(cluster.read("volume", "ls")) == 2)
 
 
+def test_the_dump_of_a_deleted_volume_is_loaded_after_its_service_is_back(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, *DUMP))
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "data", "--force")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "apply its stack or create its service")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"
+
+
 def test_a_drain_that_cannot_take_a_volume_along_stops_nothing(cluster: Cluster) -> None:
     home = create_database(cluster)
     cluster.create_container_service("agent", ":", "--mount", "data:/data:ro", "--mode", "global")

@@ -29,6 +29,10 @@ const NO_TASK: &str = "no running task mounts";
 const IS_DUMP: &str = " is a dump;";
 /// A part of the error of a restore from a store that lacks the volume.
 const NO_BACKUP: &str = "the store has no backup of";
+/// A part of the refusal of a load into a volume that does not exist.
+const NO_VOLUME: &str = "there is no volume";
+const DEPLOY_FIRST_HINT: &str =
+    "a dump is loaded in a running task; apply its stack or create its service, and repeat this command";
 const OPEN_CONNECTIONS_NOTE: &str = "afterwards run `goatctl service restart NAME` for each service that keeps connections to the database, since their prepared statements can fail";
 const LATER_TABLES_NOTE: &str = "tables that were created after the backup stay, except partitions, and their foreign keys make the load fail; if it is older than a migration, see \"Go back to before a migration\" in docs/backups.md";
 
@@ -88,7 +92,10 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         volume: name.clone(),
     };
     let ways_to_a_task = missing_task::hint(target_of(&request), &volumes);
-    let started = start(context, request, &volumes).await?;
+    let is_load = !request.load_command.is_empty();
+    let started = start(context, request, &volumes).await.map_err(|failure| {
+        if is_load && failure.message.contains(NO_VOLUME) { failure.with_hint(DEPLOY_FIRST_HINT) } else { failure }
+    })?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(ways_to_a_task),
         false if has_target && failure.message.contains(IS_DUMP) => {
