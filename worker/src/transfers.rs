@@ -34,6 +34,7 @@ mod sizes;
 mod source;
 mod spool;
 mod staging;
+mod stopped_tasks;
 mod subpaths;
 mod substitutes;
 mod tar;

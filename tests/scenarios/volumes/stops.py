@@ -122,9 +122,10 @@ def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluste
     assert cluster.goatctl("exec", "db.1", "ls", "/data/rows") == "row\n"
 
 
-def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Cluster, directory: Path) -> None:
+@pytest.mark.parametrize("options", ["", ",volume-subpath=part"], ids=["whole", "subpath"])
+def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Cluster, directory: Path, options: str) -> None:
     cluster.add_image_with_volumes("around", "/db")
-    cluster.create_container_service("db", ":", "--mount", "data:/db/17")
+    cluster.create_container_service("db", ":", "--mount", f"type=volume,source=data,target=/db/17{options}")
     cluster.goatctl("service", "update", "db", "--image", "around", "--no-resolve-image", "--monitor", "0")
     cluster.goatctl("exec", "db.1", "touch", "/db/18")
     for words in (backup(directory, "--stop"), ["volume", "move", "data"]):
@@ -135,6 +136,33 @@ def test_nothing_stops_a_task_that_writes_around_its_empty_volume(cluster: Clust
     saved = cluster.attempt(*backup(directory, "--stop"))
     assert saved.returncode == 0, saved.stderr
     expect(saved.stderr, 'has written files in "/db", around data; the backup lacks them')
+
+
+@pytest.mark.parametrize(
+    ("write", "refusal"),
+    [
+        ("mkdir /wal; echo row >/wal/1; ln -s /wal /db/wal", 'keeps files in "/wal"'),
+        ("mkdir /db/rabbit@$(hostname); echo row >/db/rabbit@$(hostname)/1", "under its host name"),
+    ],
+    ids=["link", "host-name"],
+)
+def test_no_transfer_loses_the_data_of_another_volume_of_its_task(cluster: Cluster, directory: Path, write: str, refusal: str) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/exports", "--mount", "rows:/db")
+    cluster.goatctl("exec", "db.1", "sh", "-c", f"touch /exports/1; {write}")
+    cluster.goatctl(*backup(directory, "--pause"))
+    for words in (backup(directory, "--stop"), ["volume", "restore", "data", "--force"]):
+        expect(cluster.refusal(*words), "a task that has rows would stop for data", refusal)
+    assert cluster.goatctl("exec", "db.1", "sh", "-c", "cat /db/wal/1 || cat /db/*@$(hostname)/1") == "row\n"
+
+
+def test_the_checks_see_a_subpath_where_its_task_does(cluster: Cluster, directory: Path) -> None:
+    mounts = ["--mount", "type=volume,source=data,target=/app,volume-subpath=site", "--mount", "uploads:/app/uploads"]
+    cluster.create_container_service("db", "exec 3>>/app/db", *mounts)
+    cluster.goatctl("exec", "db.1", "sh", "-c", "echo row >/app/db; touch /app/uploads/1; mkdir /storage; touch /storage/1; ln -s ../storage /app/s")
+    expect(cluster.attempt(*backup(directory, "--pause")).stderr, 'leaves out the volume uploads at "/app/uploads"')
+    expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/storage"')
+    cluster.goatctl(*backup(directory, "--dump", "cat /app/db", "--load", "sh -c 'cat >/app/new && mv /app/new /app/db'"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), '"/app/db"')
 
 
 def test_a_backup_has_the_first_file_that_a_task_writes_as_it_stops(cluster: Cluster, directory: Path) -> None:

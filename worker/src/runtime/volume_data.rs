@@ -27,6 +27,14 @@ pub struct LocalVolume {
     pub life: Option<LifeId>,
 }
 
+/// What a container sees at the target of a mount.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MountedVolume {
+    pub name: String,
+    /// Empty for the whole volume.
+    pub subpath: PathBuf,
+}
+
 /// A running container that mounts a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeUser {
@@ -40,8 +48,8 @@ pub struct VolumeUser {
     pub is_paused: bool,
     /// Unix time.
     pub created_at_s: i64,
-    /// The names of all its volumes, by their targets.
-    pub volumes: BTreeMap<String, String>,
+    /// All its volumes, by their targets.
+    pub volumes: BTreeMap<String, MountedVolume>,
     /// The paths in the volume at which it has other mounts, if it mounts their parents read-only.
     pub inner_mounts: Vec<PathBuf>,
 }

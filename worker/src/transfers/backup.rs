@@ -19,7 +19,8 @@ use super::restic::snapshot::{DOUBTFUL_TAG, Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
 use super::{
-    dump, file_leases, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, substitutes,
+    dump, file_leases, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, stopped_tasks,
+    substitutes,
 };
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
@@ -67,15 +68,14 @@ pub(super) async fn run(
                 check_is_restorable(job, name).await?;
                 check_writers(job, name, &method).await?;
                 image_volumes::check(job.machine, order, name).await?;
+                let users = job.machine.volumes().users_of(name).await?;
                 if method == BackupMethod::Stop {
-                    omissions::check_links(job.machine, name).await?;
-                    image_volumes::check_is_not_bypassed(job.machine, name).await?;
-                    host_names::check(job.machine, name).await?;
+                    stopped_tasks::check(job.machine, order, name).await?;
                 } else {
-                    host_names::warn(job, name).await;
+                    host_names::warn(job, name, &users).await;
                 }
                 warn_of_omissions(job, order, name).await;
-                image_volumes::warn_of_files_around(job, name).await;
+                image_volumes::warn_of_files_around(job, name, &users).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
             if method == BackupMethod::Stop {

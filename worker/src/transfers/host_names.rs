@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::job::{Error, Job, Machine, blocking};
+use crate::runtime::VolumeUser;
 
 /// Docker takes this many digits of a container's id as its host name.
 const HOST_NAME_DIGITS: usize = 12;
@@ -11,8 +12,8 @@ const HOST_NAME_DIGITS: usize = 12;
 const MAX_ENTRIES: usize = 2_000;
 
 /// Fails if a stop would hide a task's data from the next one.
-pub(super) async fn check(machine: &Machine, name: &str) -> Result<(), Error> {
-    let Some((container, host)) = find(machine, name).await? else { return Ok(()) };
+pub(super) async fn check(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    let Some((container, host)) = find(machine, name, users).await? else { return Ok(()) };
     Err(Error::permanent(format!(
         "{container} keeps its data under its host name, and the next task would get another one and start empty; first give the \
          service `hostname: \"{host}\"` in its Compose file, or `--hostname {host}`"
@@ -20,8 +21,8 @@ pub(super) async fn check(machine: &Machine, name: &str) -> Result<(), Error> {
 }
 
 /// Warns that the files of a backup or an import are of no use without their host name.
-pub(super) async fn warn(job: &Job<'_>, name: &str) {
-    if let Ok(Some((container, host))) = find(job.machine, name).await {
+pub(super) async fn warn(job: &Job<'_>, name: &str, users: &[VolumeUser]) {
+    if let Ok(Some((container, host))) = find(job.machine, name, users).await {
         job.warn(&format!(
             "{container} keeps its data under its host name {host}, and each new task gets another one and starts empty; set \
              `hostname` to the part after the @ of the directory with the data"
@@ -30,15 +31,15 @@ pub(super) async fn warn(job: &Job<'_>, name: &str) {
 }
 
 /// Returns the container of a task that has such a directory, and its host name.
-async fn find(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
+async fn find(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Option<(String, String)>, Error> {
     let (_, dir) = machine.volume(name).await?;
     let hosts = blocking(move || Ok(hosts_in(&dir))).await?;
     if hosts.is_empty() {
         return Ok(None);
     }
-    for user in machine.volumes().users_of(name).await?.into_iter().filter(|user| user.task.is_some()) {
+    for user in users.iter().filter(|user| user.task.is_some()) {
         if let Some(host) = hosts.iter().find(|host| user.container_id.starts_with(*host)) {
-            return Ok(Some((user.name, host.clone())));
+            return Ok(Some((user.name.clone(), host.clone())));
         }
     }
     Ok(None)

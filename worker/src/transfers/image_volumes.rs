@@ -3,15 +3,15 @@
 
 use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
 use goat_proto::v1::TransferOrder;
 
-use super::file_search;
 use super::job::{Error, Job, Machine, blocking};
-use crate::runtime::{ObservedState, VolumeUser};
+use super::{file_search, stopped_tasks};
+use crate::runtime::{MountedVolume, ObservedState, VolumeUser};
 
 /// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
@@ -19,16 +19,12 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     if paths.is_empty() {
         return Ok(());
     }
-    let is_affected = |user: &VolumeUser| {
-        user.volumes.values().any(|volume| volume == name)
-            || user.task.is_some_and(|id| order.stopped_tasks.contains(&id.to_string()))
-    };
-    for user in machine.volumes().task_containers().await?.into_iter().filter(is_affected) {
+    for user in stopped_tasks::containers(machine, order, name).await? {
         // Another of the tasks may have a named volume at the same path.
         for (target, volume) in
-            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(volume))
+            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(&volume.name))
         {
-            if has_written(machine, &user, volume).await? {
+            if has_written(machine, &user, &volume.name).await? {
                 return Err(Error::permanent(format!(
                     "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
                      next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path, or \
@@ -41,29 +37,43 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     Ok(())
 }
 
-/// Fails if [`find_bypass`] finds files, which a move or a backup would lose only to copy nothing.
-pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str) -> Result<(), Error> {
-    let Some((container, outer)) = find_bypass(machine, name).await? else { return Ok(()) };
+/// A task that writes into an anonymous volume around its mount of a named one.
+struct FilesAround {
+    container: String,
+    /// The path of the anonymous volume.
+    outer: String,
+    /// The named volume, or its mounted directory, as text.
+    mounted: String,
+    /// The mount may then have the wrong path, as that of PostgreSQL 17 has in the image of 18.
+    is_empty: bool,
+}
+
+/// Fails if one of the users writes around its empty mount. A move or a backup would lose those files only to copy nothing.
+pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    let found = find_files_around(machine, name, users).await?.into_iter().find(|it| it.is_empty);
+    let Some(FilesAround { container, outer, mounted, .. }) = found else { return Ok(()) };
     Err(Error::permanent(format!(
-        "{name} is empty, and {container} keeps files in {outer:?}, which the next task starts without; save them with \
-         `goatctl cp`, and mount a named volume at exactly that path; if they do not matter, create any file in {name}"
+        "{mounted} is empty, and {container} keeps files in {outer:?}, which the next task starts without; save them with \
+         `goatctl cp`, and mount a named volume at exactly that path; if they do not matter, create any file in {mounted}"
     )))
 }
 
-/// Warns if [`find_bypass`] finds files. A restore or an import goes on, since a correct mount is often empty before it.
-pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str) {
+/// Warns of the same. A restore or an import goes on, since a correct mount is often empty before it.
+pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str, users: &[VolumeUser]) {
     // Files that cannot be read must not prevent a restore.
-    if let Ok(Some((container, outer))) = find_bypass(job.machine, name).await {
+    let found = find_files_around(job.machine, name, users).await.unwrap_or_default();
+    if let Some(FilesAround { container, outer, mounted, .. }) = found.iter().find(|it| it.is_empty) {
         job.warn(&format!(
-            "{name} was empty, and the next task starts without the files that {container} wrote in {outer:?}; check that \
+            "{mounted} was empty, and the next task starts without the files that {container} wrote in {outer:?}; check that \
              {name} is mounted where the program reads its data"
         ));
     }
 }
 
 /// Warns of the files that a backup lacks. It goes on, since many programs unpack themselves around their data at each start.
-pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str) {
-    if let Ok(Some((container, outer))) = find_files_around(job.machine, name).await {
+pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str, users: &[VolumeUser]) {
+    let found = find_files_around(job.machine, name, users).await.unwrap_or_default();
+    if let Some(FilesAround { container, outer, .. }) = found.first() {
         job.warn(&format!(
             "{container} has written files in {outer:?}, around {name}; the backup lacks them, and so does the next task; if they \
              matter, mount a named volume at exactly that path"
@@ -71,33 +81,43 @@ pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str) {
     }
 }
 
-/// Like [`find_files_around`], if the volume is empty. The mount may then have the wrong path, as that of PostgreSQL 17 has in the
-/// image of 18.
-async fn find_bypass(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
-    let Some(found) = find_files_around(machine, name).await? else { return Ok(None) };
-    Ok(is_empty(machine, name).await?.then_some(found))
-}
-
-/// Returns the container of a task, and the path of an anonymous volume around the named one in which it writes.
-async fn find_files_around(machine: &Machine, name: &str) -> Result<Option<(String, String)>, Error> {
-    let users = machine.volumes().users_of(name).await?;
+async fn find_files_around(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Vec<FilesAround>, Error> {
+    let mut found = Vec::new();
     // A read-only mount is not meant for the task's data.
     for user in users.iter().filter(|user| user.task.is_some() && user.can_write) {
-        for (outer, volume) in
-            user.volumes.iter().filter(|(outer, volume)| is_anonymous_name(volume) && !is_scratch_path(outer))
-        {
-            let is_around = user.volumes.iter().any(|(inner, own)| own == name && Path::new(inner).starts_with(outer));
-            if is_around && has_written(machine, user, volume).await? {
-                return Ok(Some((user.name.clone(), outer.clone())));
+        let is_of_image =
+            |(outer, volume): &(&String, &MountedVolume)| is_anonymous_name(&volume.name) && !is_scratch_path(outer);
+        for (outer, anonymous) in user.volumes.iter().filter(is_of_image) {
+            let inside =
+                user.volumes.iter().filter(|(inner, own)| own.name == name && Path::new(inner).starts_with(outer));
+            let parts = Vec::from_iter(inside.map(|(_, own)| own.subpath.clone()));
+            if let Some(part) = parts.first()
+                && has_written(machine, user, &anonymous.name).await?
+            {
+                let is_whole = part.as_os_str().is_empty();
+                let mounted = if is_whole { name.to_owned() } else { format!("the directory {part:?} of {name}") };
+                let is_empty = are_empty(machine, name, parts).await?;
+                found.push(FilesAround { container: user.name.clone(), outer: outer.clone(), mounted, is_empty });
             }
         }
     }
-    Ok(None)
+    Ok(found)
 }
 
+/// Whether a volume has no entries, or none in the directories that its writers mount.
 pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Error> {
+    let writers = machine.volumes().users_of(name).await?.into_iter().filter(|user| user.can_write);
+    let own = writers.flat_map(|user| user.volumes.into_values()).filter(|volume| volume.name == name);
+    let mut parts = Vec::from_iter(own.map(|volume| volume.subpath));
+    if parts.is_empty() {
+        parts.push(PathBuf::new());
+    }
+    are_empty(machine, name, parts).await
+}
+
+async fn are_empty(machine: &Machine, name: &str, parts: Vec<PathBuf>) -> Result<bool, Error> {
     let (_, dir) = machine.volume(name).await?;
-    blocking(move || Ok(!file_search::has_entries(&dir))).await
+    blocking(move || Ok(!parts.iter().any(|part| file_search::has_entries(&dir.join(part))))).await
 }
 
 async fn has_written(machine: &Machine, user: &VolumeUser, volume: &str) -> Result<bool, Error> {

@@ -12,6 +12,7 @@ use goat_proto::v1::TransferOrder;
 
 use super::file_search;
 use super::job::{Error, Machine, blocking};
+use crate::runtime::{MountedVolume, VolumeUser};
 
 /// These limits leave room for the other warnings of the transfer.
 const MAX_NAMED: usize = 3;
@@ -24,8 +25,8 @@ const SYSTEM_PATHS: [&str; 10] =
 const EXPENDABLE_PATHS: [&str; 2] = ["/var/cache", "/var/log"];
 const CACHE_NAMES: [&str; 2] = ["__pycache__", ".cache"];
 
-/// The names of a container's volumes, by their targets.
-type Mounts = BTreeMap<String, String>;
+/// The volumes of a container, by their targets.
+type Mounts = BTreeMap<String, MountedVolume>;
 
 /// Returns the warning about all that a backup of the volume leaves out. Needs the containers, so it runs before they stop.
 pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Option<String>, Error> {
@@ -46,14 +47,12 @@ pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str
 }
 
 /// Fails if a link leads to a directory that a task has filled in its own container, since a stop would lose that.
-pub(super) async fn check_links(machine: &Machine, name: &str) -> Result<(), Error> {
+pub(super) async fn check_links(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     let (_, dir) = machine.volume(name).await?;
-    let mut users = machine.volumes().users_of(name).await?;
-    users.retain(|user| user.task.is_some() && !user.is_paused && !user.is_by_path);
     // Replicas usually have the same mounts, and a search reads the whole tree.
     let mut searched: BTreeMap<Mounts, BTreeMap<PathBuf, PathBuf>> = BTreeMap::new();
-    for user in users {
-        let links = match searched.entry(user.volumes) {
+    for user in users.iter().filter(|user| user.task.is_some() && !user.is_paused && !user.is_by_path) {
+        let links = match searched.entry(user.volumes.clone()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 let (dir, mounts, own) = (dir.clone(), new.key().clone(), name.to_owned());
@@ -79,8 +78,8 @@ pub(super) async fn check_links(machine: &Machine, name: &str) -> Result<(), Err
 fn links_by_target(dir: &Path, mounts: &Mounts, name: &str) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
     let mut links = BTreeMap::new();
     find_outward_link(dir, std::slice::from_ref(mounts), name, |link, target| {
-        for own in targets_of(mounts, name) {
-            links.insert(normalized(&own.join(link).with_file_name("").join(target)), link.to_owned());
+        for (own, inside) in places_of(link, mounts, name) {
+            links.insert(normalized(&own.join(inside).with_file_name("").join(target)), link.to_owned());
         }
         false
     })?;
@@ -109,7 +108,13 @@ fn describe(name: &str, omitted: &[String]) -> Option<String> {
 }
 
 fn targets_of<'a>(mounts: &'a Mounts, name: &'a str) -> impl Iterator<Item = &'a Path> {
-    mounts.iter().filter(move |(_, volume)| *volume == name).map(|(target, _)| Path::new(target))
+    mounts.iter().filter(move |(_, volume)| volume.name == name).map(|(target, _)| Path::new(target))
+}
+
+/// Returns the targets of the mounts that show a path of the volume, each with that path below it.
+fn places_of<'a>(path: &'a Path, mounts: &'a Mounts, name: &'a str) -> impl Iterator<Item = (&'a Path, &'a Path)> {
+    let own = mounts.iter().filter(move |(_, volume)| volume.name == name);
+    own.filter_map(move |(target, volume)| Some((Path::new(target), path.strip_prefix(&volume.subpath).ok()?)))
 }
 
 /// Returns the targets and names of the other volumes that are mounted below this one.
@@ -117,8 +122,8 @@ fn nested_volumes<'a>(containers: &'a [Mounts], name: &str) -> BTreeSet<(&'a Str
     let mut nested = BTreeSet::new();
     for mounts in containers {
         for (target, volume) in mounts {
-            if volume != name && targets_of(mounts, name).any(|own| Path::new(target).starts_with(own)) {
-                nested.insert((target, volume));
+            if volume.name != name && targets_of(mounts, name).any(|own| Path::new(target).starts_with(own)) {
+                nested.insert((target, &volume.name));
             }
         }
     }
@@ -161,21 +166,22 @@ fn find_outward_link(
 
 /// `link` is relative to the volume.
 fn may_lead_to_other_data(link: &Path, target: &Path, containers: &[Mounts], name: &str) -> bool {
-    let from_volume = normalized(&link.with_file_name("").join(target));
-    let stays_inside = from_volume.is_relative() && !from_volume.starts_with("..");
-    let is_socket = target.extension().is_some_and(|ending| ending == "sock" || ending == "socket");
-    if stays_inside || is_socket {
+    if target.extension().is_some_and(|ending| ending == "sock" || ending == "socket") {
         return false;
     }
+    let followed = |link: &Path| normalized(&link.with_file_name("").join(target));
+    let stays_inside = |link: &Path| followed(link).is_relative() && !followed(link).starts_with("..");
+    let is_mounted = containers.iter().any(|mounts| places_of(link, mounts, name).next().is_some());
     // Containers may mount the volume at different paths, and a link need only work in one of them.
-    let mut is_harmless = is_system_file(&from_volume);
+    let mut is_harmless = is_system_file(&followed(link)) || (!is_mounted && stays_inside(link));
     for mounts in containers {
-        for own in targets_of(mounts, name) {
-            let path = normalized(&own.join(&from_volume));
+        for (own, inside) in places_of(link, mounts, name) {
+            let path = normalized(&own.join(followed(inside)));
             // The deepest mount above a path is the last one in their order.
             match mounts.iter().rfind(|(mounted_at, _)| path.starts_with(mounted_at)) {
-                Some((_, volume)) if volume == name => is_harmless = true,
-                Some((_, volume)) if !is_anonymous_name(volume) => return true,
+                _ if stays_inside(inside) => is_harmless = true,
+                Some((_, volume)) if volume.name == name => is_harmless = true,
+                Some((_, volume)) if !is_anonymous_name(&volume.name) => return true,
                 Some(_) | None => is_harmless |= is_system_file(&path),
             }
         }
@@ -207,7 +213,25 @@ mod tests {
     use super::*;
 
     fn mounts(pairs: &[(&str, &str)]) -> Mounts {
-        pairs.iter().map(|&(target, volume)| (target.to_owned(), volume.to_owned())).collect()
+        let volume = |source: &str| {
+            let (name, subpath) = source.split_once('/').unwrap_or((source, ""));
+            MountedVolume { name: name.into(), subpath: subpath.into() }
+        };
+        pairs.iter().map(|&(target, source)| (target.to_owned(), volume(source))).collect()
+    }
+
+    #[test]
+    fn a_link_can_leave_a_subpath_without_leaving_its_volume() {
+        let containers = [mounts(&[("/app/public", "files/site")])];
+        for (link, target, is_reported) in [
+            ("site/storage", "../storage", true),
+            ("site/a/current", "../releases/2", false),
+            ("site/current", "/app/public/releases/2", false),
+            ("other/storage", "../storage", false),
+        ] {
+            let found = may_lead_to_other_data(Path::new(link), Path::new(target), &containers, "files");
+            assert_eq!(found, is_reported, "{link} -> {target}");
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::job::{Error, Machine, Orders};
-use super::{host_names, image_volumes, omissions, substitutes};
+use super::{image_volumes, stopped_tasks, substitutes};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;
@@ -117,9 +117,7 @@ impl Source {
         } else if let Some(order) = self.order_of(selection) {
             substitutes::check(machine, &order, name, false).await.map_err(status)?;
             image_volumes::check(machine, &order, name).await.map_err(status)?;
-            image_volumes::check_is_not_bypassed(machine, name).await.map_err(status)?;
-            host_names::check(machine, name).await.map_err(status)?;
-            omissions::check_links(machine, name).await.map_err(status)?;
+            stopped_tasks::check(machine, &order, name).await.map_err(status)?;
         }
         Ok((Tree::open(&dir).map_err(status)?, volume.labels))
     }

@@ -25,7 +25,7 @@ use tracing::info;
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
-use super::{file_search, host_names, image_volumes};
+use super::{file_search, image_volumes, stopped_tasks};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
@@ -166,8 +166,7 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
-        image_volumes::warn_of_bypass(job, name).await;
-        host_names::warn(job, name).await;
+        stopped_tasks::check_before_replacement(job, order, name).await?;
         job.machine.pin(name, job.id).await;
     }
     Ok(())

@@ -1,9 +1,30 @@
 //! The paths in a volume on which the mounts of a container depend. Linux detaches a mount if another namespace deletes or replaces its
 //! mount point (mount_namespaces(7)), and a mounted directory that was deleted stays empty.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bollard::models::MountPoint;
+
+use super::container::subpaths::HIDDEN;
+use crate::runtime::MountedVolume;
+
+/// Returns the volumes where the program of a container sees them. Docker lists a subpath as a path of the node, and its volume as hidden.
+pub(super) fn volumes_by_target(mounts: &[MountPoint]) -> BTreeMap<String, MountedVolume> {
+    let is_hidden =
+        |mount: &&MountPoint| mount.destination.as_ref().is_some_and(|it| Path::new(it).starts_with(HIDDEN));
+    let hidden = Vec::from_iter(mounts.iter().filter(is_hidden).filter_map(|mount| mount.name.as_ref()));
+    let volume_of = |mount: &MountPoint| match mount.name.as_ref().filter(|name| !name.is_empty()) {
+        Some(name) => Some(MountedVolume { name: name.clone(), subpath: PathBuf::new() }),
+        // Docker's list may lack the directory of a volume.
+        None => hidden.iter().find_map(|name| {
+            let (_, subpath) = mount.source.as_ref()?.split_once(&format!("/{name}/_data/"))?;
+            Some(MountedVolume { name: (*name).clone(), subpath: subpath.into() })
+        }),
+    };
+    let visible = mounts.iter().filter(|mount| !is_hidden(mount));
+    visible.filter_map(|mount| mount.destination.clone().zip(volume_of(mount))).collect()
+}
 
 /// Returns the part of the volume with this name and directory that a mount shows.
 fn source_in_volume<'a>(mount: &'a MountPoint, name: &str, dir: Option<&Path>) -> Option<&'a Path> {

@@ -94,7 +94,7 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
         is_by_path: false,
         is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
         created_at_s: container.created.unwrap_or(0),
-        volumes: mounts.into_iter().filter_map(|mount| mount.destination.zip(mount.name)).collect(),
+        volumes: mounted_paths::volumes_by_target(&mounts),
     }
 }
 

@@ -32,9 +32,9 @@ async fn find_now(machine: &Machine, name: &str, since_unix_s: i64) -> Result<Op
                 return;
             }
             let exists_again = |path: &PathBuf| {
-                let targets = user.volumes.iter().filter(|(_, volume)| **volume == name);
+                let targets = user.volumes.iter().filter(|(_, volume)| volume.name == name);
                 targets
-                    .filter_map(|(target, _)| path.strip_prefix(target).ok())
+                    .filter_map(|(target, volume)| Some(volume.subpath.join(path.strip_prefix(target).ok()?)))
                     .any(|inside| is_new_file(&dir.join(inside), since_unix_s))
             };
             replaced = deleted_files(&format!("/proc/{pid}/fd")).into_iter().find(exists_again);

@@ -172,9 +172,10 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
     order.lives = lives(&group.view().read(), row).map(|(name, life)| (name.clone(), life.to_string())).collect();
     let is_marked = |name: &&String| group.view().read().volumes().get(name, node).is_some_and(|copy| copy.is_marked);
     order.marked_volumes = row.volumes.iter().filter(is_marked).cloned().collect();
-    if !order.image_volumes.is_empty() && row.work.stops_tasks() {
-        order.stopped_tasks =
-            group.view().read().tasks_stopped_by(row).iter().map(|task| task.id.to_string()).collect();
+    if row.work.stops_tasks() {
+        let state = group.view().read();
+        let here = state.tasks_stopped_by(row).into_iter().filter(|task| task.node == Some(node));
+        order.stopped_tasks = here.map(|task| task.id.to_string()).collect();
     }
     if row.node != node {
         order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string() }));

@@ -22,7 +22,7 @@ use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
 
 /// The masked directory of the container.
-const HIDDEN: &str = "/.goat-volumes";
+pub(crate) const HIDDEN: &str = "/.goat-volumes";
 
 /// Leaves out the volumes that a transfer has yet to bring, since opening one would create it.
 fn mounts(request: &StartRequest) -> impl Iterator<Item = &model::Mount> {

@@ -1,0 +1,79 @@
+//! What the tasks that a transfer stops would lose with their containers. Any of their volumes can show that, not only the one that is copied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use goat_core::model::volume::is_anonymous_name;
+use goat_proto::v1::TransferOrder;
+
+use super::job::{Error, Job, Machine};
+use super::{host_names, image_volumes, omissions};
+use crate::runtime::VolumeUser;
+
+/// Returns the containers of the tasks that have the volume, or stop with it.
+pub(super) async fn containers(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Vec<VolumeUser>, Error> {
+    let mut containers = machine.volumes().task_containers().await?;
+    containers.retain(|user| {
+        user.volumes.values().any(|volume| volume.name == name)
+            || user.task.is_some_and(|id| order.stopped_tasks.contains(&id.to_string()))
+    });
+    Ok(containers)
+}
+
+/// Fails if the stop for a move or a backup would lose data.
+pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    let own = (name.to_owned(), machine.volumes().users_of(name).await?);
+    for (volume, users) in [own].into_iter().chain(other_volumes(machine, order, name).await?) {
+        let checked = async {
+            image_volumes::check_is_not_bypassed(machine, &volume, &users).await?;
+            check_leads_to_no_container(machine, &volume, &users).await
+        };
+        checked.await.map_err(|error| with_reason(error, name, &volume))?;
+    }
+    Ok(())
+}
+
+/// The same for a restore or an import. It only warns of the volume that it replaces, and of empty ones, which may be restored next.
+pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    for (volume, users) in other_volumes(job.machine, order, name).await? {
+        let checked = check_leads_to_no_container(job.machine, &volume, &users).await;
+        checked.map_err(|error| with_reason(error, name, &volume))?;
+        image_volumes::warn_of_bypass(job, &volume, &users).await;
+    }
+    let users = job.machine.volumes().users_of(name).await?;
+    image_volumes::warn_of_bypass(job, name, &users).await;
+    host_names::warn(job, name, &users).await;
+    Ok(())
+}
+
+/// Fails if the data of a volume depends on the name or the files of a present container.
+async fn check_leads_to_no_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    host_names::check(machine, name, users).await?;
+    omissions::check_links(machine, name, users).await
+}
+
+fn with_reason(error: Error, copied: &str, examined: &str) -> Error {
+    if copied == examined {
+        return error;
+    }
+    Error { text: format!("a task that has {examined} would stop for {copied}: {}", error.text), ..error }
+}
+
+/// Returns the named volumes of those tasks that are no part of the transfer, each with its users that stop.
+async fn other_volumes(
+    machine: &Machine,
+    order: &TransferOrder,
+    name: &str,
+) -> Result<BTreeMap<String, Vec<VolumeUser>>, Error> {
+    let stopped = containers(machine, order, name).await?;
+    let mounted = BTreeSet::from_iter(stopped.iter().flat_map(|user| user.volumes.values()).map(|volume| &volume.name));
+    let mut found = BTreeMap::new();
+    for other in mounted.into_iter().filter(|it| *it != name && !order.volumes.contains(it) && !is_anonymous_name(it)) {
+        // A volume that is mounted from a device has no directory to search.
+        if machine.volumes().find_volume(other).await?.is_some_and(|volume| volume.dir.is_some()) {
+            let mut users = machine.volumes().users_of(other).await?;
+            users.retain(|user| stopped.iter().any(|it| it.container_id == user.container_id));
+            found.insert(other.clone(), users);
+        }
+    }
+    Ok(found)
+}
