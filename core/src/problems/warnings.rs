@@ -219,6 +219,10 @@ fn update_warning(state: &State, service: &Service, status: &ServiceStatus, now_
     let subject = |condition: &str| format!("has a {condition} {kind} (revision {})", revision.number);
     if revision.state == UpdateState::Paused {
         let why = match &revision.error {
+            // Another rollback would go back past the revision that this one restores.
+            Some(error) if revision.restores.is_some() => {
+                format!("{error}; once the cause is gone, `goatctl service resume {name}` continues it")
+            }
             Some(error) => format!("{error}; {}", remedy_for_failed_update(state, service)),
             None if revision.has_passed_canary => format!("`goatctl service promote {name}` continues it"),
             None => format!("`goatctl service resume {name}` continues it"),

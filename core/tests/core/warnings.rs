@@ -1,6 +1,8 @@
 //! The warnings about services in `goatctl status`.
 
-use goat_core::model::{Availability, Job, Mode, NodeId, NodeState, RestartCondition, ServiceSpec, TaskState};
+use goat_core::model::{
+    Availability, FailureAction, Job, Mode, NodeId, NodeState, RestartCondition, ServiceSpec, TaskState,
+};
 use goat_core::problems::warnings::{MAX_SERVICE_WARNINGS, MAX_WARNING_BYTES, ServiceWarnings};
 use goat_core::state::command::{Action, TaskReport};
 
@@ -69,6 +71,24 @@ fn paused_and_stalled_updates_are_named() {
     assert_warns(&leader, "service web has a stalled update (revision 2): no task has started for 70s");
     leader.done(Action::SetUpdatePaused { id: WEB, paused: true });
     assert_warns(&leader, "service web has a paused update (revision 2): `goatctl service resume web` continues it");
+}
+
+#[test]
+fn the_remedy_of_a_failed_rollback_goes_no_further_back() {
+    let mut leader = leader_with(1, |spec| {
+        spec.update.monitor_ms = 5_000;
+        spec.update.failure_action = FailureAction::Rollback;
+        spec.rollback.monitor_ms = 5_000;
+    });
+    leader.run_workers_for(60_000, 10_000);
+    leader.update(WEB, |spec| spec.image = "app:2".into());
+    for _ in ["update", "rollback"] {
+        leader.run_workers();
+        leader.end_newest(WEB, 1, TaskState::Failed);
+    }
+    let text = warnings(&leader).join("\n");
+    assert!(text.contains("paused rollback") && text.contains("`goatctl service resume web`"), "{text}");
+    assert!(!text.contains("service rollback"), "{text}");
 }
 
 #[test]

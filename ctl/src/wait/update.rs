@@ -33,6 +33,16 @@ pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult
             let failure = Failure::failed(format!("the update of {name} was paused by a user"));
             Some(PollResult::Failed(failure.with_hint(format!("`goatctl service resume {name}` continues it"))))
         }
+        // Another rollback would go back past the revision that this one restores.
+        Some(UpdateState::Paused) if revision.restores.is_some() => {
+            let restored = revision.restores.unwrap_or_default();
+            let message = format!("the rollback of {name} to revision {restored} was paused: {}", revision.error);
+            let hint = format!(
+                "if the later release has changed its data, see \"Restore during an update\" in docs/backups.md; once the cause is \
+                 gone, continue with `goatctl service resume {name}`"
+            );
+            Some(PollResult::Failed(Failure::new(Exit::TasksFail, message).with_hint(hint)))
+        }
         Some(UpdateState::Paused) => {
             let hint = format!(
                 "correct it with `goatctl service update`, go back with `goatctl service rollback {name}`, or continue with \
@@ -87,6 +97,15 @@ mod tests {
         assert!(matches!(update_result(&service, change(ChangeKind::Update, 7)), Some(PollResult::Reached)));
         let by_user = result("paused", "", None, ChangeKind::Update);
         assert!(matches!(by_user, Some(PollResult::Failed(failure)) if failure.exit == Exit::Failed));
+    }
+
+    #[test]
+    fn a_paused_rollback_is_continued_and_not_rolled_back() {
+        let Some(PollResult::Failed(failure)) = result("paused", "web.1 failed", Some(1), ChangeKind::Update) else {
+            panic!("it has failed")
+        };
+        assert!(failure.message.contains("to revision 1 was paused"), "{failure}");
+        assert!(failure.hint.is_some_and(|it| it.contains("service resume") && !it.contains("service rollback")));
     }
 
     #[test]
