@@ -10,11 +10,11 @@ use goat_proto::v1;
 
 use super::data::{Found, allows, may_have_volumes};
 use super::versions::NewFile;
-use crate::client::Client;
+use crate::client::{Client, TransfersClient};
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::restore::current_services;
-use crate::cmd::volume::{backup, databases, parts};
+use crate::cmd::volume::{backup, databases, parts, transfer};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
@@ -98,6 +98,10 @@ impl BackupChanges {
         if names.is_empty() {
             return Ok(());
         }
+        // The tasks wait for a volume that is arriving.
+        let transfers =
+            client.unary(v1::ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers;
+        names.retain(|name| !transfers.iter().any(|it| transfer::is_placing(it) && it.volumes.contains(name)));
         let volumes = client.list_volumes().await?;
         for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {
             print_stderr(&format!(

@@ -301,7 +301,7 @@ fn stays_on(name: &str, node: &str, volumes: &[Volume], transfers: &[Transfer]) 
 }
 
 /// Whether a transfer is in progress, and will leave its volumes on its node.
-fn is_placing(transfer: &Transfer) -> bool {
+pub fn is_placing(transfer: &Transfer) -> bool {
     is_active(transfer)
         && parse_enum::<TransferKind>("kind", &transfer.kind).is_ok_and(|kind| kind.properties().places_volumes)
 }

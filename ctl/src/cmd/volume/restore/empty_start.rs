@@ -243,8 +243,8 @@ pub(super) async fn start_empty(
         transfer::wait_for_services(context, &services, flags).await
     };
     let hint = format!(
-        "nothing is loaded yet; repeat the command when a task runs on another node than {node}; if {node} returns first, the task \
-         finds its data there, and a load would replace that"
+        "nothing is loaded yet; repeat the command when a task runs on another node than {node}; if {node} returns first, see \
+         `goatctl volume ls`: a task that was still waiting gets the data there, and a load would replace that"
     );
     match started.await.map_err(|failure| failure.with_hint(&hint))? {
         WaitOutcome::Reached => {
