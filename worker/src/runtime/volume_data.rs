@@ -27,7 +27,7 @@ pub struct LocalVolume {
     pub life: Option<LifeId>,
 }
 
-/// What a container sees at the target of a mount.
+/// The volume, or its directory, that a container sees at the target of a mount.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MountedVolume {
     pub name: String,

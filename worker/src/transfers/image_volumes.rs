@@ -9,8 +9,8 @@ use std::time::UNIX_EPOCH;
 use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
 use goat_proto::v1::TransferOrder;
 
+use super::file_search;
 use super::job::{Error, Job, Machine, blocking};
-use super::{file_search, stopped_tasks};
 use crate::runtime::{MountedVolume, ObservedState, VolumeUser};
 
 /// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
@@ -19,7 +19,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     if paths.is_empty() {
         return Ok(());
     }
-    for user in stopped_tasks::containers(machine, order, name).await? {
+    for user in machine.stopped_containers(order, name).await? {
         // Another of the tasks may have a named volume at the same path.
         for (target, volume) in
             user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(&volume.name))

@@ -90,6 +90,16 @@ impl Machine {
         Ok(self.volumes().find_volume(name).await?.and_then(|volume| volume.dir.or(volume.bound_dir)))
     }
 
+    /// Returns the containers of the tasks that have the volume, or stop with it.
+    pub async fn stopped_containers(&self, order: &TransferOrder, name: &str) -> Result<Vec<VolumeUser>, Error> {
+        let mut containers = self.volumes().task_containers().await?;
+        containers.retain(|user| {
+            user.volumes.values().any(|volume| volume.name == name)
+                || user.task.is_some_and(|id| order.stopped_tasks.contains(&id.to_string()))
+        });
+        Ok(containers)
+    }
+
     /// Keeps `docker system prune` from deleting a volume while a transfer has stopped its tasks. The transfer goes on without that.
     pub async fn pin(&self, name: &str, transfer: TransferId) {
         if let Err(error) = self.volumes().pin(name, transfer).await {

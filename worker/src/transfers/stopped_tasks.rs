@@ -1,4 +1,4 @@
-//! What the tasks that a transfer stops would lose with their containers. Any of their volumes can show that, not only the one that is copied.
+//! Finds the data that the tasks of a transfer would lose with their containers. Any of their volumes can show it, not only the one that is copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,6 @@ use goat_proto::v1::TransferOrder;
 use super::job::{Error, Job, Machine};
 use super::{host_names, image_volumes, omissions};
 use crate::runtime::VolumeUser;
-
-/// Returns the containers of the tasks that have the volume, or stop with it.
-pub(super) async fn containers(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Vec<VolumeUser>, Error> {
-    let mut containers = machine.volumes().task_containers().await?;
-    containers.retain(|user| {
-        user.volumes.values().any(|volume| volume.name == name)
-            || user.task.is_some_and(|id| order.stopped_tasks.contains(&id.to_string()))
-    });
-    Ok(containers)
-}
 
 /// Fails if the stop for a move or a backup would lose data.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
@@ -64,7 +54,7 @@ async fn other_volumes(
     order: &TransferOrder,
     name: &str,
 ) -> Result<BTreeMap<String, Vec<VolumeUser>>, Error> {
-    let stopped = containers(machine, order, name).await?;
+    let stopped = machine.stopped_containers(order, name).await?;
     let mounted = BTreeSet::from_iter(stopped.iter().flat_map(|user| user.volumes.values()).map(|volume| &volume.name));
     let mut found = BTreeMap::new();
     for other in mounted.into_iter().filter(|it| *it != name && !order.volumes.contains(it) && !is_anonymous_name(it)) {

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::MountPoint;
 
-use super::container::subpaths::HIDDEN;
 use crate::runtime::MountedVolume;
+
+/// The masked directory in which a container has the whole volumes of its subpaths.
+pub(super) const HIDDEN: &str = "/.goat-volumes";
 
 /// Returns the volumes where the program of a container sees them. Docker lists a subpath as a path of the node, and its volume as hidden.
 pub(super) fn volumes_by_target(mounts: &[MountPoint]) -> BTreeMap<String, MountedVolume> {

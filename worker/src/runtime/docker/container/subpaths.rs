@@ -16,13 +16,11 @@ use super::inspect;
 use super::volume_access::{HEADER_BYTES, Location, VolumeAccess, is_directory, unstarted_container};
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
+use crate::runtime::docker::mounted_paths::HIDDEN;
 use crate::runtime::docker::{DockerRuntime, options, volumes};
 use crate::runtime::{Error, VolumeData};
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
-
-/// The masked directory of the container.
-pub(crate) const HIDDEN: &str = "/.goat-volumes";
 
 /// Leaves out the volumes that a transfer has yet to bring, since opening one would create it.
 fn mounts(request: &StartRequest) -> impl Iterator<Item = &model::Mount> {
