@@ -12,6 +12,7 @@
 //! task, and the exit is reported as such: see `runtime_down_failure`.
 
 mod container_events;
+mod restart_stops;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,6 +35,7 @@ use super::daemon::timeouts;
 use super::daemon::unseen_restart::{self, DAEMON_RESTARTED, attribute_to_daemon, runtime_down_failure};
 use crate::task::Exit;
 use container_events::{ContainerAction, ContainerEvent, EventHistory};
+use restart_stops::RestartStops;
 
 const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,10 +84,10 @@ async fn watch_connection(runtime: &DockerRuntime, events: &Events, was_down: bo
     runtime.ping().await?;
     let client = runtime.client()?;
     let stops_containers = was_down && !has_live_restore(&client).await?;
-    let stopped_until_ms = stops_containers.then(clock::now_ms);
+    let restart_stops = RestartStops::until(stops_containers.then(clock::now_ms));
     let (resync, is_shutting_down) = (Notify::new(), AtomicBool::new(false));
     let is_deadlocked = AtomicBool::new(false);
-    let connection = Connection { stopped_until_ms, runtime, client, events, resync, is_shutting_down, is_deadlocked };
+    let connection = Connection { restart_stops, runtime, client, events, resync, is_shutting_down, is_deadlocked };
     runtime.outage.set_connected(true);
     if connection.report_up().await.is_err() {
         return Ok(None);
@@ -112,9 +114,7 @@ async fn watch_for_deadlock(client: &Docker, is_deadlocked: &AtomicBool) -> std:
 
 /// One connection to the daemon.
 struct Connection<'a> {
-    /// The daemon stopped all containers that ended before this time (Unix ms) when it came back. Their events look
-    /// like any others.
-    stopped_until_ms: Option<u64>,
+    restart_stops: RestartStops,
     runtime: &'a DockerRuntime,
     client: Docker,
     events: &'a Events,
@@ -194,11 +194,12 @@ impl Connection<'_> {
                 }
                 let mut exit = history.take_exit(&container_id, code, at_ms);
                 exit.is_oom |= self.runtime.oom_kills.contains(&container_id);
-                let exit = self.classify_exit(exit).await?;
+                let exit = self.classify_exit(&container_id, exit).await?;
                 send_event(self.events, Event::Exited { task, container_id: Some(container_id), exit }).await
             }
             ContainerAction::Start => {
                 history.remove(&container_id);
+                self.restart_stops.record_start(&container_id);
                 send_event(self.events, Event::Started { task, container_id }).await
             }
             ContainerAction::Update => {
@@ -229,8 +230,8 @@ impl Connection<'_> {
 
     /// Determines whether the daemon caused an exit: if it does not answer any more, it is shutting down. A daemon that
     /// hung and continues reports missed exits too, but answers.
-    async fn classify_exit(&self, exit: Exit) -> Result<Exit, ReceiverClosed> {
-        if self.stopped_until_ms.is_some_and(|until_ms| exit.at_ms <= until_ms) {
+    async fn classify_exit(&self, container_id: &str, exit: Exit) -> Result<Exit, ReceiverClosed> {
+        if self.restart_stops.take_end(container_id, exit.at_ms) {
             return Ok(Exit { failure: runtime_down_failure(DAEMON_RESTARTED), ..exit });
         }
         if !self.is_shutting_down.load(Ordering::Relaxed) {
