@@ -188,6 +188,7 @@ def test_a_plain_mount_does_not_get_the_tmpfs_that_a_removed_service_has_left(cl
     project.apply()
     cluster.remove_services()
     wait_until("the container is gone", lambda: json.loads(cluster.docker("w1", "/containers/json?all=1")) == [])
+    cluster.create_container_service("reader", ":", "--mount", "shop_data:/data:ro", "--constraint", "node.hostname==w1")
     project.write(on_one_node, volumes={"data": {}})
     expect(project.refusal(), "exists on this node as a tmpfs")
     project.write(on_one_node, volumes={"data": {"name": "lasting"}})

@@ -167,7 +167,7 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
 }
 
 /// Refuses a volume that should keep data, and that an earlier mount with other options has created as a tmpfs.
-/// One that a person has created, or that another container has, is meant to be that.
+/// One that a person has created, or that another container can write, is meant to be that.
 async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for mount in volume::lasting_mounts(&request.spec).filter(|mount| !mount.read_only) {
         let name = request.source_of(mount);
@@ -176,8 +176,12 @@ async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest)
         let is_left = found.is_some_and(|volume| is_tmpfs(&volume) && volume.labels.contains_key(labels::NODE));
         let mut own_mounts = request.spec.mounts.iter().filter(|other| other.source == mount.source);
         let is_declared = own_mounts.any(|other| other.volume.as_ref().is_some_and(|it| !it.options.is_empty()));
-        let states = ["created", "running", "paused", "restarting", "exited"];
-        if is_left && !is_declared && containers_with(runtime, &name, &states).await?.is_empty() {
+        if !is_left || is_declared {
+            continue;
+        }
+        let users = containers_with(runtime, &name, &["created", "running", "paused", "restarting", "exited"]).await?;
+        let mut mounts = users.iter().flat_map(|user| user.mounts.iter().flatten());
+        if !mounts.any(|other| other.name.as_ref() == Some(&name) && other.rw != Some(false)) {
             return Err(Error::failed(
                 FailureReason::CreateFailed,
                 format!(
