@@ -282,7 +282,7 @@ fn status() -> Status {
         cluster_id: "cluster00000".into(),
         leader: "m1".into(),
         term: 3,
-        managers: Some(Managers { total: 3, reachable: 2 }),
+        managers: Some(Managers { total: 3, reachable: 2, locked: 0 }),
         nodes: [("ready".into(), 1), ("total".into(), 1)].into(),
         services: 1,
         tasks: [("running".into(), 2), ("total".into(), 2)].into(),

@@ -52,7 +52,8 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     warnings.extend(replicated_clock::warning(group.view().now_ms(), clock::now_ms()));
     let unsaved = peers.iter().filter(|peer| !peer.backup_problem.is_empty());
     warnings.extend(unsaved.map(|peer| format!("{} cannot save backups: {}", peer.name, peer.backup_problem)));
-    let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32 };
+    let locked = peers.iter().filter(|peer| peer.reachable && peer.is_locked).count() as u32;
+    let managers = v1::Managers { total: peers.len() as u32, reachable: (peers.len() - missing.len()) as u32, locked };
     let of_services = service_warnings::warnings(&group).await;
     let state = group.view().read();
     warnings.extend(node_warnings::warnings(&state, group.view().now_ms(), &peers));

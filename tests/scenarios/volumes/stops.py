@@ -342,18 +342,25 @@ def test_the_tasks_of_a_namespace_stay_with_their_volume_and_move_together(clust
     wait_for_pair(other_than(home))
 
 
-def test_a_move_stops_nothing_while_the_managers_are_locked(programs: Path) -> None:
+def test_a_move_or_a_rename_stops_nothing_while_the_managers_are_locked(programs: Path, directory: Path) -> None:
     with docker_cluster(programs) as cluster:
         cluster.goatctl("cluster", "autolock", "on", cluster.root / "key")
         cluster.goatctl("secret", "create", "token", "-", stdin="token")
         create_db(cluster)
         cluster.goatctl("service", "update", "db", "--secret-add", "token", "--monitor", "0")
         (task,) = cluster.running("db")
+        project = Project(cluster, directory, "shop")
+        keys = {"volumes": {"data": {}}, "secrets": {"token": {"external": True}}}
+        project.write({"db": service("data:/data", secrets=["token"])}, **keys)
+        project.apply()
         for action in ("kill", "start"):
             for manager in ("m1", "m2", "m3"):
                 cluster.testcluster(action, manager)
         cluster.repair()
         expect(cluster.refusal("volume", "move", "data"), "nothing was stopped", "secrets")
+        project.write({"pg": service("data:/data", secrets=["token"])}, **keys)
+        expect(project.refusal("--prune"), "shop-pg cannot start while the managers are locked")
+        assert len(cluster.running("shop-db")) == 1
         assert [row["id"] for row in cluster.running("db")] == [task["id"]]
         assert count(cluster.files("data")) > 0
 

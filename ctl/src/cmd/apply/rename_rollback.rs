@@ -157,9 +157,11 @@ impl<'a> Renames<'a> {
             }
         }
         // A dry run and a detached one have always ended with 0 here.
-        if !found.is_empty() && !args.force && !args.dry_run && !args.wait.wait.detach {
+        let may_refuse = !args.force && !args.dry_run && !args.wait.wait.detach;
+        if !found.is_empty() && may_refuse {
             check_placement(context, &found, planned, additions).await?;
         }
+        check_unlocked(context, &found, planned, may_refuse).await?;
         if args.wait.wait.detach && !found.is_empty() {
             let names = old_names(&found);
             print_stderr(&format!(
@@ -248,6 +250,31 @@ async fn check_placement(
             return Err(Failure::new(Exit::CannotBePlaced, message).with_hint(hint));
         }
     }
+    Ok(())
+}
+
+/// Fails or warns if the managers are locked, and an heir needs files of them. The old service could not return either.
+async fn check_unlocked(
+    context: &CommandContext,
+    renames: &[Rename<'_>],
+    planned: &[PlannedService],
+    may_refuse: bool,
+) -> Result<(), Failure> {
+    let mut with_files = planned.iter().filter(|new| new.new_spec().is_some_and(|spec| !spec.files.is_empty()));
+    let Some(new) = with_files.find(|new| renames.iter().any(|rename| rename.in_the_way.contains(&new.name))) else {
+        return Ok(());
+    };
+    let managers = context.client.get_status().await?.managers.unwrap_or_default();
+    if managers.locked == 0 || managers.locked < managers.reachable {
+        return Ok(());
+    }
+    let problem = format!("{} cannot start while the managers are locked", new.name);
+    if may_refuse {
+        return Err(
+            Failure::failed(format!("nothing was changed, since {problem}")).with_hint("run `goatctl cluster unlock`")
+        );
+    }
+    print_stderr(&format!("warning: {problem}; run `goatctl cluster unlock`"));
     Ok(())
 }
 
