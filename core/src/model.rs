@@ -10,6 +10,7 @@ pub mod failure_reason;
 pub mod file;
 pub mod handover;
 pub mod health;
+pub mod host_name;
 pub mod id;
 pub mod image;
 pub mod job;

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod databases;
 pub mod export;
 mod gzip;
+mod host_names;
 pub mod import;
 pub mod last_copy;
 mod missing_task;

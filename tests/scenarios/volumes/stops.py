@@ -155,6 +155,18 @@ def test_no_transfer_loses_the_data_of_another_volume_of_its_task(cluster: Clust
     assert cluster.goatctl("exec", "db.1", "sh", "-c", "cat /db/wal/1 || cat /db/*@$(hostname)/1") == "row\n"
 
 
+def test_no_move_takes_a_server_from_the_host_name_of_its_data(cluster: Cluster) -> None:
+    cluster.add_image("rabbitmq:4")
+    cluster.create_container_service("mq", ":", "--mount", "data:/data", "--hostname", "{{.Node.Hostname}}")
+    cluster.goatctl("service", "update", "mq", "--image", "rabbitmq:4", "--no-resolve-image", "--monitor", "0")
+    home = cluster.node_of("data")
+    for words in (["volume", "move", "data"], ["node", "drain", home, "--move-volumes"]):
+        expect(cluster.refusal(*words), "which follows its node")
+    cluster.goatctl("service", "update", "mq", "--hostname", home, "--monitor", "0")
+    cluster.goatctl("volume", "move", "data", "--to", other_than(home), "--monitor", "0")
+    assert cluster.goatctl("exec", "mq.1", "hostname").strip() == home
+
+
 def test_the_checks_see_a_subpath_where_its_task_does(cluster: Cluster, directory: Path) -> None:
     mounts = ["--mount", "type=volume,source=data,target=/app,volume-subpath=site", "--mount", "uploads:/app/uploads"]
     cluster.create_container_service("db", "exec 3>>/app/db", *mounts)

@@ -38,7 +38,11 @@ async fn find(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Opt
         return Ok(None);
     }
     for user in users.iter().filter(|user| user.task.is_some()) {
-        if let Some(host) = hosts.iter().find(|host| user.container_id.starts_with(*host)) {
+        // The id of a task is as long, and `{{.Task.ID}}` makes it the host name.
+        let is_own = |host: &&String| {
+            user.container_id.starts_with(*host) || user.task.is_some_and(|id| id.to_string() == **host)
+        };
+        if let Some(host) = hosts.iter().find(is_own) {
             return Ok(Some((user.name.clone(), host.clone())));
         }
     }

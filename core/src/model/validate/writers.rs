@@ -1,8 +1,7 @@
 //! Rules and warnings for submitted specs that could lose data or give it two writers.
 
 use super::Invalid;
-use crate::model::image::ImageReference;
-use crate::model::{Mode, Mount, ServiceSpec, UpdateOrder, volume};
+use crate::model::{Mode, Mount, ServiceSpec, UpdateOrder, host_name, volume};
 
 /// Refuses a spec that asks for `start-first` although its tasks have exclusive data. `current` is the service's spec
 /// before the change.
@@ -70,7 +69,7 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
             name(mount)
         ));
     }
-    if !data.is_empty() && needs_host_name(spec) {
+    if !data.is_empty() && host_name::changes_with_task(spec) {
         warnings.push(format!(
             "RabbitMQ keeps its data under its host name, so each new task of {0} starts empty; set `hostname` in its Compose file, \
              or --hostname; if {0} has data already, take the name that `goatctl exec {0}.1 hostname` prints",
@@ -78,14 +77,6 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
         ));
     }
     warnings
-}
-
-/// Whether the spec runs the official image of RabbitMQ with the host name that Docker makes up for each container.
-fn needs_host_name(spec: &ServiceSpec) -> bool {
-    let repository = ImageReference::split(&spec.image).short_name();
-    let is_rabbitmq = repository == "rabbitmq" || repository.ends_with("/library/rabbitmq");
-    let has_node_name = spec.env.get("RABBITMQ_NODENAME").is_some_and(|name| name.contains('@'));
-    is_rabbitmq && spec.container.hostname.is_empty() && !has_node_name
 }
 
 /// Returns the field that asks for `start-first`, and a mount that forbids it.

@@ -13,7 +13,7 @@ use self::empty_start::{
 };
 use super::backup::{self, read_store, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, missing_task, nested, parts, set_aside, steps};
+use super::{databases, host_names, missing_task, nested, parts, set_aside, steps};
 use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
@@ -205,6 +205,7 @@ pub(super) async fn warn_about_users(
     let users = steps::with_their_stacks(context, steps::services_of(volumes, volume)).await?;
     if !users.is_empty() {
         let services = current_services(context).await?;
+        host_names::warn(&Vec::from_iter(services.iter().filter(|it| !it.removed).map(|it| &it.spec)), volume);
         nested::warn(services.iter().map(|it| &it.spec), volume, "files that arrive for those paths stay hidden");
     }
     steps::name_completed(context, volume, &users).await

@@ -9,7 +9,7 @@ use goat_proto::v1::{
 };
 use serde_json::json;
 
-use super::{set_aside, steps};
+use super::{host_names, set_aside, steps};
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
@@ -240,6 +240,10 @@ fn lines(transfer: &Transfer) -> impl Iterator<Item = String> {
 async fn start_move(context: &CommandContext, request: MoveVolumesRequest) -> Result<Transfer, Failure> {
     let request = MoveVolumesRequest { request_id: new_request_id(), ..request };
     let services = current_services(context).await?;
+    let specs: Vec<_> = services.iter().filter(|it| !it.removed).map(|it| &it.spec).collect();
+    let volumes = if request.all { context.client.list_volumes().await? } else { Vec::new() };
+    let linked = set_aside::with_linked(&volumes, &specs, &request.volumes);
+    host_names::check_move(&specs, if request.all { &linked } else { &request.volumes })?;
     let started = context.client.unary(request, TransfersClient::move_volumes).await?;
     // The managers know only the data of paths that tasks write.
     for spec in services.iter().map(|it| &it.spec).filter(|spec| started.services.contains(&spec.name)) {
