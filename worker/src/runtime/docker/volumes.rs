@@ -152,9 +152,7 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
             continue;
         }
         // A service that has used the volume here keeps its data.
-        let users = containers_with(runtime, &name, &["running", "paused", "restarting", "exited"]).await?;
-        let mut services = users.iter().filter_map(|user| labels::read(user.labels.as_ref()?)).map(|meta| meta.service);
-        if !services.any(|service| service == request.meta.service) {
+        if !has_used(runtime, request, &name).await? {
             return Err(Error::failed(
                 FailureReason::CreateFailed,
                 format!(
@@ -167,7 +165,7 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
 }
 
 /// Refuses a volume that should keep data, and that an earlier mount with other options has created as a tmpfs.
-/// One that a person has created, or that another container can write, is meant to be that.
+/// One that a person has created is meant to be that, and a service that has run with it goes on.
 async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for mount in volume::lasting_mounts(&request.spec).filter(|mount| !mount.read_only) {
         let name = request.source_of(mount);
@@ -176,12 +174,7 @@ async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest)
         let is_left = found.is_some_and(|volume| is_tmpfs(&volume) && volume.labels.contains_key(labels::NODE));
         let mut own_mounts = request.spec.mounts.iter().filter(|other| other.source == mount.source);
         let is_declared = own_mounts.any(|other| other.volume.as_ref().is_some_and(|it| !it.options.is_empty()));
-        if !is_left || is_declared {
-            continue;
-        }
-        let users = containers_with(runtime, &name, &["created", "running", "paused", "restarting", "exited"]).await?;
-        let mut mounts = users.iter().flat_map(|user| user.mounts.iter().flatten());
-        if !mounts.any(|other| other.name.as_ref() == Some(&name) && other.rw != Some(false)) {
+        if is_left && !is_declared && !has_used(runtime, request, &name).await? {
             return Err(Error::failed(
                 FailureReason::CreateFailed,
                 format!(
@@ -192,6 +185,15 @@ async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest)
         }
     }
     Ok(())
+}
+
+/// Whether a container of the task's service has run with a volume on this node.
+async fn has_used(runtime: &DockerRuntime, request: &StartRequest, name: &str) -> Result<bool, Error> {
+    let users = containers_with(runtime, name, &["running", "paused", "restarting", "exited"]).await?;
+    Ok(users
+        .iter()
+        .filter_map(|user| labels::read(user.labels.as_ref()?))
+        .any(|meta| meta.service == request.meta.service))
 }
 
 /// Returns the address in the options of a network file system.
