@@ -22,6 +22,7 @@ mod inner_mounts;
 mod job;
 mod load;
 mod mapped_files;
+mod mapped_owners;
 mod omissions;
 mod output;
 mod pauses;

@@ -16,6 +16,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::job::{Error, Job, blocking, life_of, log_step};
+use super::mapped_owners;
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
 use crate::resources::disk::DiskSpace;
@@ -104,7 +105,9 @@ impl VolumeReceiver {
             last = began.elapsed();
         }
         for (at, name) in order.volumes.iter().enumerate() {
-            Staged::open(job, at).await?.check_loses_no_backup(job, order, name).await?;
+            let staged = Staged::open(job, at).await?;
+            staged.check_loses_no_backup(job, order, name).await?;
+            mapped_owners::check(job, name, &staged.dir).await?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use tracing::info;
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
-use super::{file_search, image_volumes, stopped_tasks};
+use super::{file_search, image_volumes, mapped_owners, stopped_tasks};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
@@ -159,9 +159,12 @@ pub(super) async fn warn_of_undeletable(job: &Job<'_>, name: &str) -> Result<(),
 }
 
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
+/// First checks that the tasks can use the new ones.
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    let staged = Staged::open(job, 0).await?;
+    mapped_owners::check(job, name, &staged.dir).await?;
     if job.machine.volumes().find_volume(name).await?.is_some() {
-        Staged::open(job, 0).await?.check_loses_no_backup(job, order, name).await?;
+        staged.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
