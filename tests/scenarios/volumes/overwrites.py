@@ -187,7 +187,7 @@ def test_a_plain_mount_does_not_get_the_tmpfs_that_a_removed_service_has_left(cl
     project.write(on_one_node, volumes={"data": {"driver_opts": {"type": "tmpfs", "device": "tmpfs"}}})
     project.apply()
     cluster.remove_services()
-    cluster.create_container_service("other", ":", "--mount", "shop_data:/data", "--allow-empty-volumes", "--constraint", "node.hostname==w1")
+    cluster.create_container_service("other", ":", "--mount", "shop_data:/data:ro", "--constraint", "node.hostname==w1")
     project.write(on_one_node, volumes={"data": {}})
     expect(project.refusal(), "exists on this node as a tmpfs")
     project.write(on_one_node, volumes={"data": {"name": "lasting"}})
