@@ -104,7 +104,7 @@ async fn find_files_around(machine: &Machine, name: &str, users: &[VolumeUser]) 
     Ok(found)
 }
 
-/// Whether a volume has no entries, or none in the directories that its writers mount.
+/// Whether a volume has no entries, or only the empty directories that its writers mount.
 pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Error> {
     let writers = machine.volumes().users_of(name).await?.into_iter().filter(|user| user.can_write);
     let own = writers.flat_map(|user| user.volumes.into_values()).filter(|volume| volume.name == name);
@@ -112,7 +112,9 @@ pub(super) async fn is_empty(machine: &Machine, name: &str) -> Result<bool, Erro
     if parts.is_empty() {
         parts.push(PathBuf::new());
     }
-    are_empty(machine, name, parts).await
+    let (_, dir) = machine.volume(name).await?;
+    let has_no_file = move || Ok(file_search::find(&dir, |entry| Ok(!entry.file_type()?.is_dir()))?.is_none());
+    Ok(are_empty(machine, name, parts).await? && blocking(has_no_file).await?)
 }
 
 async fn are_empty(machine: &Machine, name: &str, parts: Vec<PathBuf>) -> Result<bool, Error> {
