@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::{Compression, GzBuilder};
 use goat_core::model::MAX_FILE_BYTES;
-use goat_core::model::file::MAX_UNPACKED_BYTES;
+use goat_core::model::file::{KEPT_FILES_DIR, MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 use goat_proto::images::Hash;
 use tar::{EntryType, Header};
 
@@ -218,6 +218,10 @@ impl<'a> Packer<'a> {
         let dir = self.dir.join(parent);
         let mut names = names_in(&dir).map_err(|error| named(parent, error))?;
         names.retain(|name| !covered.contains_key(&parent.join(name)));
+        // An export brings these into the project, and no worker merges them.
+        if self.selection.is_writable && parent.as_os_str().is_empty() {
+            names.retain(|name| name != SENT_FILES_LIST && name != KEPT_FILES_DIR);
+        }
         if dir.join(".git").is_dir() {
             self.packed.repositories.push(parent.join(".git"));
         }
@@ -279,6 +283,20 @@ impl<'a> Packer<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_records_of_an_exported_volume_are_not_sent_back() {
+        let dir = tempfile::tempdir().expect("created");
+        std::fs::create_dir(dir.path().join(KEPT_FILES_DIR)).expect("created");
+        for name in [SENT_FILES_LIST, ".goat-kept/page", "page"] {
+            std::fs::write(dir.path().join(name), "text").expect("written");
+        }
+        let covered = Covered::new();
+        let packed =
+            pack(dir.path(), &Selection { is_writable: true, ..Selection::read_only(&covered) }).expect("packed");
+        assert!(packed.files.contains_key(Path::new("page")));
+        assert!(packed.files.keys().all(|path| !path.to_string_lossy().contains(".goat-")));
+    }
 
     #[test]
     fn the_target_of_a_link_is_sent_byte_for_byte() {

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use goat_core::model::file::{
-    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, RETURN_LABEL, SENT_FILES_LIST,
+    ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, KEPT_FILES_DIR, RETURN_LABEL,
+    SENT_FILES_LIST,
 };
 use goat_core::model::{ClusterId, ServiceFile, TaskId};
 use goat_proto::images::Hash;
@@ -27,7 +28,7 @@ use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
 
 /// The directory with the program's versions of files that a merge has replaced, as `.goat-kept/TASK/PATH`.
-pub(super) const KEPT: &str = ".goat-kept";
+pub(super) const KEPT: &str = KEPT_FILES_DIR;
 /// The archive of all that an open merge has replaced.
 pub(super) const UNDO: &str = ".goat-undo";
 /// Merges that can be taken back by a rollback.
