@@ -32,6 +32,7 @@ fn is_paused(service: &Service) -> bool {
 pub async fn confirm_replacement(client: &Client, users: &[String], restarted: &[String]) -> Result<(), Failure> {
     let mut services = client.list_services(None).await?.services;
     services.retain(|service| users.iter().any(|name| name == name_of(service)));
+    services.sort_by(|a, b| name_of(a).cmp(name_of(b)));
     let unfinished = Vec::from_iter(services.iter().filter(|it| is_unfinished(it)).map(name_of));
     if unfinished.is_empty() {
         return Ok(());
