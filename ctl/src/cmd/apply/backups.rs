@@ -10,7 +10,7 @@ use goat_proto::v1;
 
 use super::data::{Found, allows, may_have_volumes};
 use super::versions::NewFile;
-use crate::client::{Client, TransfersClient};
+use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::restore::current_services;
@@ -99,8 +99,7 @@ impl BackupChanges {
             return Ok(());
         }
         // The tasks wait for a volume that is arriving.
-        let transfers =
-            client.unary(v1::ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers;
+        let transfers = transfer::list(client).await?;
         names.retain(|name| !transfers.iter().any(|it| transfer::is_placing(it) && it.volumes.contains(name)));
         let volumes = client.list_volumes().await?;
         for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {

@@ -223,7 +223,7 @@ fn volume_key<'a>(mount: &'a Mount, spec: &ServiceSpec) -> Option<&'a str> {
 }
 
 /// Returns the rest of a volume's name that begins with a stack, from its `_`.
-/// Where the name of a stack has a `-`, Compose may have kept a `_`, or dropped a dot.
+/// A `-` in the name of a stack may be a `_` that Compose has kept, or a dot that it has dropped.
 fn after_stack<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {
     let mut rest = volume;
     for letter in stack.chars() {

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{host_names, set_aside, steps};
 use crate::cli::{ConvergeFlags, MoveArgs};
-use crate::client::{Control, TransfersClient, new_request_id};
+use crate::client::{Client, Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
 use crate::cmd::changed_mounts::is_lasting;
 use crate::cmd::restore::current_services;
@@ -111,7 +111,7 @@ fn replaces_data(transfer: &Transfer) -> bool {
 /// Names the transfers that will replace what the steps of an `apply` write. `services` are those of its stack.
 pub async fn warn_before_steps(context: &CommandContext, services: &[&String]) {
     let is_of_stack = |transfer: &Transfer| transfer.services.iter().any(|name| services.contains(&name));
-    let transfers = list(context).await.unwrap_or_default();
+    let transfers = list(&context.client).await.unwrap_or_default();
     for transfer in transfers.iter().filter(|it| is_active(it) && replaces_data(it) && is_of_stack(it)) {
         print_stderr(&format!(
             "warning: the {} of {} has not ended, and can undo a migration that runs now; if it does, repeat the migration with \
@@ -269,7 +269,7 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
             && is_target(&other.node)
             && names.iter().all(|name| other.volumes.contains(name))
     };
-    let transfers = list(context).await?;
+    let transfers = list(&context.client).await?;
     if let Some(running) = transfers.iter().find(|other| is_active(other) && is_same(other)) {
         return finish(context, running.clone(), &wait).await;
     }
@@ -317,13 +317,13 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
     let node_name = found.filter(|it| it.id == node).map_or_else(|| node.to_owned(), |it| it.name);
     loop {
         // In this order, a volume that arrives in between is in one of the lists.
-        let arriving = list(context).await?.into_iter().find(|it| is_placing(it) && it.node == node_name);
+        let arriving = list(&context.client).await?.into_iter().find(|it| is_placing(it) && it.node == node_name);
         let volumes = context.client.list_volumes().await?;
         let mut here = volumes.iter().filter(|it| [&it.node, &it.node_id].iter().any(|name| *name == node));
         let next = here.find(|it| !it.is_spare && !it.is_per_node).map(|it| it.name.clone());
         let running = match &next {
             Some(name) => {
-                list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.contains(name))
+                list(&context.client).await?.into_iter().find(|other| is_active(other) && other.volumes.contains(name))
             }
             None if arriving.is_some() => arriving,
             None => return Ok(()),
@@ -350,7 +350,11 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
 /// Fails if the managers foresee that one of the volumes of a node cannot move, so that no task stops in vain.
 async fn check_moves_off(context: &CommandContext, node: &str, node_name: &str) -> Result<(), Failure> {
     // The prediction refuses a volume with a transfer in progress, for which the drain waits.
-    if list(context).await?.iter().any(|it| is_active(it) && (it.node == node_name || it.from_node == node_name)) {
+    if list(&context.client)
+        .await?
+        .iter()
+        .any(|it| is_active(it) && (it.node == node_name || it.from_node == node_name))
+    {
         return Ok(());
     }
     let request =
@@ -366,13 +370,13 @@ pub fn is_active(transfer: &Transfer) -> bool {
     !matches!(transfer.phase.as_str(), "done" | "failed")
 }
 
-async fn list(context: &CommandContext) -> Result<Vec<Transfer>, Failure> {
-    Ok(context.client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
+pub async fn list(client: &Client) -> Result<Vec<Transfer>, Failure> {
+    Ok(client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers)
 }
 
 /// Names the transfers that an outage of the managers would hold up. An older manager has none.
 pub async fn warn_before_outage(context: &CommandContext) {
-    for transfer in list(context).await.unwrap_or_default().iter().filter(|it| is_active(it)) {
+    for transfer in list(&context.client).await.unwrap_or_default().iter().filter(|it| is_active(it)) {
         print_stderr(&format!(
             "warning: the {} of {} has not ended, and tasks that it stops do not start again without a leader; wait for its end in \
              `goatctl volume transfers` before you stop managers",
@@ -385,7 +389,7 @@ pub async fn warn_before_outage(context: &CommandContext) {
 /// Repeats the warnings of the last backups of these volumes. Nobody has seen those of a schedule.
 pub(super) async fn print_backup_warnings(context: &CommandContext, names: &[&str]) {
     // The list of backups is of use without them.
-    let mut saved = list(context).await.unwrap_or_default();
+    let mut saved = list(&context.client).await.unwrap_or_default();
     saved.retain(|it| it.kind == "backup" && it.phase == "done");
     for name in names {
         let last = saved.iter().filter(|it| it.volumes == [*name]).max_by_key(|it| it.started_at_ms);
@@ -396,7 +400,7 @@ pub(super) async fn print_backup_warnings(context: &CommandContext, names: &[&st
 }
 
 pub async fn ls(context: &CommandContext) -> Result<(), Failure> {
-    let transfers = list(context).await?;
+    let transfers = list(&context.client).await?;
     let row = |transfer: &Transfer| {
         let from = if transfer.from_node.is_empty() { String::new() } else { format!("{} -> ", transfer.from_node) };
         vec![
@@ -413,8 +417,10 @@ pub async fn ls(context: &CommandContext) -> Result<(), Failure> {
 }
 
 pub async fn cancel(context: &CommandContext, name: &str) -> Result<(), Failure> {
-    let running =
-        list(context).await?.into_iter().find(|other| is_active(other) && other.volumes.iter().any(|it| it == name));
+    let running = list(&context.client)
+        .await?
+        .into_iter()
+        .find(|other| is_active(other) && other.volumes.iter().any(|it| it == name));
     let running = running.ok_or_else(|| {
         Failure::failed(format!("no transfer of {name:?} is in progress"))
             .with_hint("`goatctl volume transfers` lists them")
