@@ -47,6 +47,7 @@ operations! {
     TaskOperations::CopyFrom(CopyFromRequest),
     TaskOperations::CopyTo(CopyToRequest),
     TaskOperations::Trace(TraceRequest),
+    TaskOperations::CheckLogServer(CheckLogServerRequest),
     NodeOperations::TraceIngress(TraceIngressRequest),
     NodeOperations::GetNetworkState(GetNetworkStateRequest),
     NodeOperations::RemoveVolume(RemoveVolumeRequest),

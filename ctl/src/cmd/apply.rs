@@ -17,6 +17,7 @@ mod image_volumes;
 mod left_copies;
 mod mounts;
 mod project;
+mod rename_nodes;
 mod rename_rollback;
 mod renames;
 mod rollout;

@@ -67,6 +67,7 @@ serve!(TaskOperations {
     copy_from, CopyFromStream: v1::CopyFromRequest => v1::ArchivePart = ask;
     copy_to, CopyToStream: Streaming<v1::CopyToRequest> => v1::OperationDone = upload;
     trace, TraceStream: v1::TraceRequest => v1::NetworkTrace = ask;
+    check_log_server, CheckLogServerStream: v1::CheckLogServerRequest => v1::LogServerCheck = ask;
 });
 
 serve!(NodeOperations {

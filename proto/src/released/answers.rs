@@ -81,6 +81,7 @@ macro_rules! answers {
 answers! {
     TaskUsage: whole(decode);
     NetworkTrace: whole(decode);
+    LogServerCheck: whole(decode);
     BackupList: whole(decode);
     VolumeSizes: whole(decode);
     OperationDone: whole(decode);

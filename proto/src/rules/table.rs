@@ -276,6 +276,8 @@ rules! {
         CopyFrom: ENTERS_TASK => |it| entry("cp from", it.task).with_detail(it.path);
         CopyTo: ENTERS_TASK => |it| entry("cp to", it.task).with_detail(it.directory);
         Trace: read(Viewer) => |it| entry("network trace", it.task);
+        // The answer can have the options of the log driver.
+        CheckLogServer: ENTERS_TASK => |it| entry("apply", it.task).with_detail("check of the log server");
     }
     NodeOperations [MAX_EXEC_MESSAGE_BYTES] {
         TraceIngress: read(Viewer) => |it| entry("network trace", it.node);

@@ -281,6 +281,37 @@ def test_a_move_stops_nothing_if_the_target_cannot_reach_the_log_server(cluster:
             assert [row["node"] for row in cluster.running("db")] == ["w2"]
 
 
+def test_an_update_or_a_rename_stops_nothing_while_the_log_server_is_down(cluster: Cluster, directory: Path) -> None:
+    for worker in WORKERS[1:]:
+        cluster.goatctl("node", "pause", worker)
+    project = Project(cluster, directory, "logged")
+    logging = {"driver": "syslog", "options": {"syslog-address": "tcp://127.0.0.1:514"}}
+    with log_server(cluster, "w1", directory):
+        project.write({"db": service("data:/data", logging=logging)}, volumes={"data": {}})
+        project.apply()
+    (task,) = cluster.running("logged-db")
+    project.write({"db": service("data:/data", logging=logging, environment={"VERSION": "2"})}, volumes={"data": {}})
+    expect(project.refusal(), "logging driver")
+    project.write({"pg": service("data:/data", logging=logging)}, volumes={"data": {}})
+    expect(project.refusal("--prune"), "nothing was changed", "logging driver")
+    assert [row["id"] for row in cluster.running("logged-db")] == [task["id"]]
+    project.write({"pg": service("data:/data")}, volumes={"data": {}})
+    project.apply("--prune")
+    assert len(cluster.running("logged-pg")) == 1
+
+
+def test_a_rename_stops_nothing_if_the_node_of_the_volume_has_just_lost_its_agent(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "cut")
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    (task,) = cluster.running("cut-db")
+    cluster.testcluster("kill", task["node"])
+    project.write({"pg": service("data:/data")}, volumes={"data": {}})
+    expect(project.refusal("--prune"), "nothing was changed")
+    cluster.testcluster("start", task["node"])
+    wait_until("the old service runs", lambda: len(cluster.running("cut-db")) == 1)
+
+
 def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
     with db_in_local_network(cluster, LINGERING, "--stop-grace", "2m") as home:
         prune_during_backup(cluster, directory, home)

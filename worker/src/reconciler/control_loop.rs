@@ -279,6 +279,7 @@ impl Reconciler {
             addresses: assignment.addresses.clone(),
             required_data: assignment.required_data.clone(),
             arriving_volumes: assignment.arriving_volumes.clone(),
+            is_held: assignment.is_held,
             resumed_container: assignment.resumed_container.clone(),
             updated_archives: assignment.updated_archives.clone(),
             is_job: assignment.is_job,

@@ -90,6 +90,11 @@ pub trait Access {
         Err(no_containers())
     }
 
+    /// Fails if the log driver of a running task could not start again.
+    async fn check_log_server(&self, _meta: &TaskMeta) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Returns a tar archive of a path in the task's container.
     async fn copy_from(&self, _meta: &TaskMeta, _path: &str) -> Result<LogStream, Error> {
         Err(no_containers())

@@ -48,6 +48,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         addresses: Vec::new(),
         required_data: Vec::new(),
         arriving_volumes: Vec::new(),
+        is_held: false,
         resumed_container: None,
         updated_archives: Vec::new(),
         is_job: false,

@@ -38,6 +38,8 @@ pub struct StartRequest {
     pub required_data: Vec<goat_proto::v1::RequiredData>,
     /// The volumes that a transfer has yet to bring to this node. See [`Self::is_trial`].
     pub arriving_volumes: Vec<String>,
+    /// Whether the task is prepared while the one that it replaces still runs.
+    pub is_held: bool,
     /// The container on this node that a transfer stops for the task.
     pub resumed_container: Option<String>,
     /// The targets of the archives that an update has changed since the slot's last start. None in a rollback.

@@ -14,7 +14,7 @@ use super::backups::BackupChanges;
 use super::mounts::has_same_program;
 use super::renames::{shares_address, takes_from};
 use super::rollout::{ATTEMPTS, Progress, roll_out};
-use super::{Additions, check};
+use super::{Additions, check, rename_nodes};
 use crate::cli::ApplyArgs;
 use crate::cmd::changed_mounts::is_writing;
 use crate::cmd::confirmation;
@@ -159,6 +159,11 @@ impl<'a> Renames<'a> {
         // A dry run and a detached one have always ended with 0 here.
         let may_refuse = !args.force && !args.dry_run && !args.wait.wait.detach;
         if !found.is_empty() && may_refuse {
+            // This comes first, since a node can be declared down meanwhile.
+            for Rename { old, heirs, .. } in &found {
+                let heirs = Vec::from_iter(heirs.iter().filter_map(|heir| heir.new_spec()));
+                rename_nodes::check(&context.client, &old.spec, &heirs).await?;
+            }
             check_placement(context, &found, planned, additions).await?;
         }
         check_unlocked(context, &found, planned, may_refuse).await?;

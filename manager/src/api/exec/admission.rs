@@ -89,6 +89,7 @@ pub(super) fn target_of(state: &State, start: &ExecStart) -> Result<(TaskId, Nod
         WorkerOperation::ListProcesses(request) => running_task(state, &request.task),
         WorkerOperation::CopyTo(request) => running_task(state, &request.task),
         WorkerOperation::Trace(request) => running_task(state, &request.task),
+        WorkerOperation::CheckLogServer(request) => running_task(state, &request.task),
         // The files of a task that has ended can still be read.
         WorkerOperation::CopyFrom(request) => {
             let task = lookup::task_with_output(state, &request.task)?;

@@ -53,6 +53,7 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("CancelTransferRequest", &["id", "request_id"], Bound::MessageSize(MAX_TRANSFER_REQUEST_BYTES)),
     ("CertificateRequest", &["request_id", "name"], Bound::MessageSize(MAX_ROUTE_REQUEST_BYTES)),
     ("ChangeSettingsRequest", &["request_id"], Bound::Grouped("request_id", ID_BYTES)),
+    ("CheckLogServerRequest", &["task"], Bound::MessageSize(MAX_EXEC_MESSAGE_BYTES)),
     ("CheckLoginRequest", &["registry"], Bound::Grouped("login", MAX_LOGIN_BYTES)),
     ("CheckStackRequest", &["networks", "files", "changes"], Bound::MessageSize(MAX_REQUEST_BYTES)),
     ("CommandProbe", &["argv"], Bound::Grouped("spec", MAX_SPEC_BYTES)),

@@ -10,7 +10,7 @@ pub(super) mod forgotten;
 pub(super) mod inner_points;
 pub(super) mod inspect;
 pub(super) mod labels;
-mod log_server;
+pub(super) mod log_server;
 mod permit;
 mod ports;
 pub(super) mod resume;

@@ -106,6 +106,10 @@ impl Access for DockerRuntime {
         data::list_processes(self, meta, arguments).await
     }
 
+    async fn check_log_server(&self, meta: &TaskMeta) -> Result<(), Error> {
+        super::container::log_server::check_running(self, meta).await
+    }
+
     async fn copy_from(&self, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
         data::copy_from(self, meta, path)
     }

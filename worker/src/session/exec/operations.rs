@@ -53,6 +53,7 @@ pub(super) async fn start(task_id: &str, start: ExecStart, deps: &SessionDeps) -
             let (meta, runtime) = task?;
             output_of(async move { runtime.list_processes(&meta, &request.ps_arguments).await })
         }
+        WorkerOperation::CheckLogServer(_) => output_of(check_log_server(task?).map(Ok)),
         WorkerOperation::RemoveVolume(request) => output_of(remove_volume(docker?, request.volume, env)),
         WorkerOperation::FindVolumes(request) => {
             let found = docker?.find_volumes(&request.volumes).await.map_err(|error| error.to_string())?;
@@ -104,6 +105,11 @@ async fn remove_volume(runtime: Arc<dyn Runtime>, name: String, store_paths: Vec
         return Err(Error::agent(loss));
     }
     runtime.remove_volume(&name).await.map(|()| Vec::new())
+}
+
+async fn check_log_server((meta, runtime): (TaskMeta, Arc<dyn Runtime>)) -> Vec<u8> {
+    let problem = runtime.check_log_server(&meta).await.err().map(|error| error.to_string()).unwrap_or_default();
+    goat_proto::v1::LogServerCheck { problem }.encode_to_vec()
 }
 
 async fn measure((meta, runtime): (TaskMeta, Arc<dyn Runtime>)) -> Result<TaskUsage, Error> {

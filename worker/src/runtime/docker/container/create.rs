@@ -51,7 +51,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             runtime.unused_volumes.lock().retain(|volume| !names.contains(volume));
             fill = None;
             resume::check_paths(runtime, request).await?;
-            log_server::check(runtime, request).await?;
+            log_server::check_successor(runtime, request).await?;
         }
         let error = match created {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),
