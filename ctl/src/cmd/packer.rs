@@ -98,7 +98,7 @@ impl<W: Write> Packer<W> {
         } else if found.is_symlink() {
             let target = path.read_link().map_err(named(path))?;
             if let Ok(real) = path.canonicalize()
-                && real.is_dir()
+                && (real.is_dir() || target.is_relative())
                 && !real.starts_with(&self.root)
             {
                 print_stderr(&format!(

@@ -103,9 +103,20 @@ pub struct Packed {
     pub ignored: Vec<PathBuf>,
     /// The directories named `.git`, which are always left out.
     pub repositories: Vec<PathBuf>,
+    /// The relative links whose targets exist outside of the directory. An absolute one mostly means a path of the image.
+    outer_links: Vec<PathBuf>,
 }
 
 impl Packed {
+    /// Returns the warning about links that arrive without their targets. `relative` is the name of the directory.
+    pub fn link_warning(&self, relative: &str) -> Option<String> {
+        let first = self.outer_links.first()?.display();
+        Some(format!(
+            "the link {relative}/{first} leads out of {relative}, and is sent without its target; unless the task has that path, \
+             mount a directory that has both"
+        ))
+    }
+
     /// Returns the archive with gzip. Nodes read the comment, unless it is empty.
     pub fn compress(&self, comment: &str) -> io::Result<Vec<u8>> {
         let builder = if comment.is_empty() { GzBuilder::new() } else { GzBuilder::new().comment(comment) };
@@ -238,6 +249,9 @@ impl<'a> Packer<'a> {
             }
             let Some((kind, access, data)) = self.read(&path).map_err(|error| named(&path, error))? else { continue };
             self.add(&path, kind, access, &data)?;
+            if kind.is_symlink() && !data.starts_with(b"/") && self.leads_outside(&path) {
+                self.packed.outer_links.push(path.clone());
+            }
             if kind.is_dir() && !hollow.contains(&path) {
                 self.add_children(&path)?;
             } else if kind.is_dir() && !has_files(&self.dir.join(&path), ignored) {
@@ -248,6 +262,17 @@ impl<'a> Packer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the next step of a link exists, and is outside of the directory. That step may be a link, too.
+    fn leads_outside(&self, link: &Path) -> bool {
+        let link = self.dir.join(link);
+        let is_outside = || {
+            let target = link.parent()?.join(link.read_link().ok()?);
+            let parent = if target.is_dir() { &target } else { target.parent()? };
+            Some(target.exists() && !parent.canonicalize().ok()?.starts_with(self.dir.canonicalize().ok()?))
+        };
+        is_outside().unwrap_or(false)
     }
 
     /// Returns `None` for a socket, a pipe or a device.
@@ -283,6 +308,32 @@ impl<'a> Packer<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_relative_link_to_a_path_outside_gets_a_warning() {
+        let cases = [
+            ("../archive/cert", true),
+            ("../archive", true),
+            ("../missing", false),
+            ("/bin/sh", false),
+            ("python", false),
+        ];
+        for (target, is_named) in cases {
+            let project = tempfile::tempdir().expect("created");
+            let [live, archive] = ["live", "archive"].map(|name| project.path().join(name));
+            std::fs::create_dir(&live).and(std::fs::create_dir(&archive)).expect("created");
+            std::fs::write(archive.join("cert"), "").expect("written");
+            std::os::unix::fs::symlink("/bin/sh", live.join("python")).expect("linked");
+            std::os::unix::fs::symlink(target, live.join("cert")).expect("linked");
+            let packed = pack(&live, &Selection::read_only(&Covered::new())).expect("packed");
+            assert_eq!(
+                packed.link_warning("live").is_some_and(|text| text.contains("live/cert")),
+                is_named,
+                "{target}"
+            );
+            assert_eq!(packed.outer_links.len(), usize::from(is_named), "{target}");
+        }
+    }
 
     #[test]
     fn the_records_of_an_exported_volume_are_not_sent_back() {

@@ -373,7 +373,9 @@ fn add(
             if !path.exists() {
                 field.warn(format!("{relative} does not exist, so it has only what is mounted inside it"));
             }
-            spec.files.push(file(archive::pack(path, &Selection::read_only(covered))?.compress("")?)?);
+            let packed = archive::pack(path, &Selection::read_only(covered))?;
+            packed.link_warning(relative).iter().for_each(|text| field.warn(text));
+            spec.files.push(file(packed.compress("")?)?);
             return Ok(());
         }
         Kind::Data(name) | Kind::Copy(name) => (name, ""),

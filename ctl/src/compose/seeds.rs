@@ -177,6 +177,7 @@ impl<'a> Seeds<'a> {
         let selection = Selection { covered: to.covered, hollow: &to.hollow, is_writable: true, ignored, owners };
         let packed = archive::pack(path, &selection)?;
         warn_about_ignored(one, &packed.ignored);
+        packed.link_warning(relative).iter().for_each(|text| one.field.warn(text));
         self.warn_about_repositories(one, to.volume, &packed.repositories);
         let seed = file(packed.compress(if ignored.is_some() { comment } else { ARCHIVE_OF_FIRST_FILL })?);
 
