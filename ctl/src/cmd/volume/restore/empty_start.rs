@@ -264,13 +264,14 @@ async fn check_has_not_returned(context: &CommandContext, lost: &Volume) -> Resu
     let has_own_life = lost.life.parse::<LifeId>().is_ok_and(|life| life != LifeId::ADOPTED);
     let is_same = |copy: &Volume| copy.node_id == lost.node_id || (has_own_life && copy.life == lost.life);
     let volumes = context.client.list_volumes().await?;
-    if volumes.iter().any(|it| it.name == *name && !it.is_spare && is_same(it)) {
-        return Err(Failure::failed(format!(
-            "{node} has returned, and the task runs with its {name}, so nothing was loaded"
-        ))
-        .with_hint("check that data: it may be newer than the dump; repeating the command replaces it"));
-    }
-    Ok(())
+    let Some(copy) = volumes.iter().find(|it| it.name == *name && !it.is_spare && is_same(it)) else { return Ok(()) };
+    let finding = if copy.node == *node {
+        format!("{node} has returned, and the task runs with its {name}")
+    } else {
+        format!("{} has a copy of {name} in use, which has not started empty", copy.node)
+    };
+    Err(Failure::failed(format!("{finding}, so nothing was loaded"))
+        .with_hint("check that data: it may be newer than the dump; repeating the command replaces it"))
 }
 
 #[cfg(test)]
