@@ -12,8 +12,7 @@ const OTHERS_READ: u32 = 0o005;
 /// Fails if no task could open the staged files of a volume, and warns if none could write them.
 pub(super) async fn check(job: &Job<'_>, name: &str, staged: &Path) -> Result<(), Error> {
     // Docker gives a new volume to the root of its containers, which has the lowest of their ids.
-    let staging = job.machine.volumes().staging_dir(job.id).await?;
-    let staged = staged.to_owned();
+    let (staging, staged) = (staged.with_file_name(""), staged.to_owned());
     let read = move || Ok(has_entries(&staged).then_some((staging.metadata()?, staged.metadata())));
     let Some((volume, Ok(files))) = blocking(read).await? else { return Ok(()) };
     if files.uid() >= volume.uid() {

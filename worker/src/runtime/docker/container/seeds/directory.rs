@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::file::{MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use goat_core::model::file::{KEPT_FILES_DIR, MAX_UNPACKED_BYTES, SENT_FILES_LIST};
 use goat_core::model::{FailureReason, TaskId};
 use tar::EntryType;
 use tracing::{info, warn};
 
-use super::list::{Access, Intent, KEPT, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
+use super::list::{Access, Intent, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
 use super::merge::{Found, Merge, Plan};
 use super::{inodes, space};
 use crate::runtime::Error;
@@ -45,7 +45,7 @@ pub(super) struct Directory<'a> {
 }
 
 fn kept_dir(task: TaskId) -> PathBuf {
-    Path::new(KEPT).join(task.to_string())
+    Path::new(KEPT_FILES_DIR).join(task.to_string())
 }
 
 impl<'a> Directory<'a> {
@@ -244,7 +244,8 @@ impl<'a> Directory<'a> {
         }
         if let Some(first) = plan.set_aside.first() {
             // The directories in which the files were may have been private.
-            let parent = Access { mode: 0o700, ..Access::of(first) }.entry(KEPT, EntryType::Directory, Vec::new());
+            let parent =
+                Access { mode: 0o700, ..Access::of(first) }.entry(KEPT_FILES_DIR, EntryType::Directory, Vec::new());
             self.access.write([vec![parent], plan.set_aside].concat()).await?;
         }
         self.access.delete(plan.outcome.deleted).await?;

@@ -27,8 +27,6 @@ use tar::EntryType;
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
 
-/// The directory with the program's versions of files that a merge has replaced, as `.goat-kept/TASK/PATH`.
-pub(super) const KEPT: &str = KEPT_FILES_DIR;
 /// The archive of all that an open merge has replaced.
 pub(super) const UNDO: &str = ".goat-undo";
 /// Merges that can be taken back by a rollback.
@@ -182,7 +180,9 @@ impl Seed {
         let root = Access { owner: (file.user_id.into(), file.group_id.into()), mode: file.mode & 0o1777 };
         let mut entries = archive::read(bytes)?;
         // Users copy volumes back into their projects.
-        entries.retain(|entry| ![SENT_FILES_LIST, KEPT, UNDO, "."].iter().any(|own| entry.path.starts_with(own)));
+        entries.retain(|entry| {
+            ![SENT_FILES_LIST, KEPT_FILES_DIR, UNDO, "."].iter().any(|own| entry.path.starts_with(own))
+        });
         // Archives of other programs may leave out directories.
         let paths: BTreeSet<&Path> = entries.iter().map(|entry| &*entry.path).collect();
         let parents: BTreeSet<&Path> = paths.iter().flat_map(|path| path.ancestors()).chain([Path::new("")]).collect();
