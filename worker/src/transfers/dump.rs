@@ -4,12 +4,14 @@
 //! that prints a mark after the dump, which shows that nothing is missing.
 
 mod gzip;
+mod rdb;
 mod rewrites;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::future::try_join;
 use goat_proto::v1::TransferOrder;
+use goat_system::clock;
 use tokio::sync::{oneshot, watch};
 
 use super::commands::TransferCommand;
@@ -97,6 +99,7 @@ pub(super) async fn run(
         argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));
     }
     let tables = rewrites::TableWatch::begin(job, &task, &order.command, name).await;
+    let began_ms = clock::now_ms();
     let command = job.machine.start_command(&task, argv).await?;
     let output = Output::default();
     let judge = async {
@@ -107,7 +110,11 @@ pub(super) async fn run(
         Ok(())
     };
     let (dump_bytes, ()) = try_join(read(job, order, command, has_mark, spool, &output), judge).await?;
-    if is_empty_mongo_archive(&output.beginning().await) {
+    let first = output.beginning().await;
+    if let Some(warning) = rdb::age_warning(&first, began_ms) {
+        job.warn(&warning);
+    }
+    if is_empty_mongo_archive(&first) {
         job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
     } else {
         warn_of_tiny_dump(job, name, dump_bytes).await;

@@ -143,7 +143,8 @@ fn names_tool(command: &[String]) -> bool {
 }
 
 pub(super) fn is_redis_rejection(line: &str) -> bool {
-    REDIS_REJECTIONS.iter().any(|start| line.starts_with(start))
+    // A failed SAVE has no reason.
+    line.trim_end() == "ERR" || REDIS_REJECTIONS.iter().any(|start| line.starts_with(start))
 }
 
 pub(super) fn is_redis_unready(line: &str) -> bool {
@@ -292,6 +293,7 @@ mod tests {
             "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
+            "ERR",
             "Invalid argument(s)",
             "MASTERDOWN Link with MASTER is down",
             "invalid command \\N",
