@@ -65,11 +65,9 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     job.machine.record_new_data(order, name, own_life).await;
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
-    // A command may stop the server after its own end, so that the next one reads the file.
-    let stops_server = order.command.join(" ").to_lowercase().contains("shutdown nosave");
-    if !stops_server && watch.is_some_and(|watch| watch.is_ignored()) {
+    if watch.is_some_and(|watch| watch.is_ignored(&order.command.join(" "))) {
         return Err(Error::permanent(format!(
-            "the load has written dump.rdb, but the running server has not read it, and overwrites it when it saves; follow \
+            "the load has written dump.rdb, but the server does not read it, and overwrites it when it saves; follow \
              \"Bring back a dump of Redis\" in docs/backups.md, since with appendonly an import of that file alone empties {name}; back up such a server with --stop"
         )));
     }

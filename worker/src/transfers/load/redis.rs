@@ -19,6 +19,8 @@ pub(super) struct FileWatch {
     events: OwnedFd,
     /// A path in `/proc`, which ends with the server.
     dir: PathBuf,
+    /// Whether the server has an append-only file. The next one reads that in place of the dump.
+    has_log: bool,
 }
 
 /// Returns `None` if the agent sees no such server among the users of the volume.
@@ -35,20 +37,32 @@ pub(super) async fn watch(machine: &Machine, name: &str) -> Result<Option<FileWa
             }
         })?;
         let Some(pid) = server else { return Ok(None) };
-        Ok(Some(FileWatch::new(format!("/proc/{pid}/cwd").into())?))
+        let mut open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+        let has_log =
+            open.any(|it| it.path().read_link().is_ok_and(|file| file.extension().is_some_and(|it| it == "aof")));
+        Ok(Some(FileWatch::new(format!("/proc/{pid}/cwd").into(), has_log)?))
     })
     .await
 }
 
 impl FileWatch {
-    fn new(dir: PathBuf) -> io::Result<Self> {
+    fn new(dir: PathBuf, has_log: bool) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         inotify::add_watch(&events, dir.as_path(), WatchFlags::CLOSE | WatchFlags::MOVE)?;
-        Ok(Self { events, dir })
+        Ok(Self { events, dir, has_log })
     }
 
-    /// Whether another program has written the file, nothing has read it since, and the server still runs.
-    pub fn is_ignored(&self) -> bool {
+    /// Whether the command has written the file, and neither this server nor the next one reads it.
+    pub fn is_ignored(&self, command: &str) -> bool {
+        let command = command.to_lowercase();
+        // A command may stop the server after its own end.
+        let is_replaced = command.contains("shutdown nosave") || !self.dir.exists();
+        let next_reads = !self.has_log || command.contains("appendonly");
+        !(is_replaced && next_reads) && self.is_unread()
+    }
+
+    /// Whether another program has written the file, and nothing has read it since.
+    fn is_unread(&self) -> bool {
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut reader = inotify::Reader::new(&self.events, &mut buffer);
         let mut is_unread = false;
@@ -66,7 +80,7 @@ impl FileWatch {
                 is_unread = kind.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO);
             }
         }
-        is_unread && self.dir.exists()
+        is_unread
     }
 }
 
@@ -85,10 +99,24 @@ mod tests {
             ("echo >appendonly.aof", false),
         ] {
             let dir = tempfile::tempdir().expect("a directory");
-            let watch = FileWatch::new(dir.path().to_owned()).expect("it is watched");
+            let watch = FileWatch::new(dir.path().to_owned(), false).expect("it is watched");
             let status = std::process::Command::new("sh").args(["-c", script]).current_dir(dir.path()).status();
             assert!(status.expect("sh runs").success());
-            assert_eq!(watch.is_ignored(), is_ignored, "{script}");
+            assert_eq!(watch.is_ignored(script), is_ignored, "{script}");
+        }
+    }
+
+    #[test]
+    fn the_next_server_reads_the_file_only_without_an_append_only_file() {
+        for (has_log, command, is_ignored) in [
+            (false, "redis-cli SHUTDOWN NOSAVE", false),
+            (true, "redis-cli shutdown nosave", true),
+            (true, "ln dump.rdb appendonly.aof; redis-cli shutdown nosave", false),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            let watch = FileWatch::new(dir.path().to_owned(), has_log).expect("it is watched");
+            std::fs::write(dir.path().join("dump.rdb"), "").expect("written");
+            assert_eq!(watch.is_ignored(command), is_ignored, "{command}");
         }
     }
 }
