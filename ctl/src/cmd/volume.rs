@@ -13,6 +13,7 @@ pub mod parts;
 pub mod restore;
 mod set_aside;
 mod steps;
+mod stores;
 pub mod transfer;
 pub mod unrecorded;
 

@@ -12,6 +12,7 @@ import pytest
 from support.cluster import SHELL, Cluster, started_cluster
 from support.programs import expect, output_of_failure, run, temporary_directory
 from support.restic import PASSWORD, locked, locks, restic
+from support.sample_data import other_than
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
@@ -485,3 +486,18 @@ def test_dumps_of_two_services_with_one_command_stay_apart(cluster: Cluster, dir
     back_up(cluster, directory, "--service", "db", *commands)
     assert wiki["id"] in [it["id"] for it in cluster.read("volume", "backups", "data")]
     expect(cluster.refusal("volume", "restore", "data", "--force", "--backup", wiki["id"]), "--service")
+
+
+def test_a_dump_in_the_directory_of_one_node_is_loaded_there(cluster: Cluster, directory: Path, hook: Path) -> None:
+    (cluster.files("data") / "db").write_text("rows")
+    back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'")
+    home = cluster.node_of("data")
+    without_store = other_than(home)
+    hook.write_text(f'case "$RESTIC_CACHE_DIR $*" in */{without_store}/*) export RESTIC_REPOSITORY={directory}/none;; esac')
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "goatctl volume restore data --force" in cluster.goatctl("status"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), f"`goatctl node pause {without_store}`")
+    assert cluster.node_of("data") == home
+    cluster.goatctl("node", "pause", without_store)
+    assert restored(cluster) == "rows"
+    cluster.reset()

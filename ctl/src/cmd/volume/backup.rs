@@ -3,16 +3,13 @@
 use goat_core::model::backup::{empty_start_text, place_of};
 use goat_core::volumes::pg_restore;
 use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
-use goat_proto::v1::{
-    BackUpVolumeRequest, Backup, BackupSettings, BackupStore, ListBackupsRequest, SetBackupsRequest, VolumeBackups,
-};
+use goat_proto::v1::{BackUpVolumeRequest, Backup, BackupSettings, BackupStore, SetBackupsRequest, VolumeBackups};
 use serde_json::json;
 
-use super::{life_text, named, parts, transfer};
+use super::{life_text, named, parts, stores, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
-use crate::client::{Client, NodeOperationsClient, TransfersClient, new_request_id};
+use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::file::report;
-use crate::cmd::node::has_docker;
 use crate::cmd::second_writers::present_specs;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -334,31 +331,6 @@ async fn schedule(context: &CommandContext, name: &str, settings: BackupSettings
     report(context, name, text.as_deref().unwrap_or("has no schedule"))
 }
 
-/// Returns the node of a volume if it is ready, otherwise any that can read a store.
-async fn reader_of(context: &CommandContext, name: &str) -> Result<String, Failure> {
-    let volumes = context.client.list_volumes().await?;
-    let own =
-        volumes.into_iter().find(|it| it.name == name && !it.is_spare && it.node_state == "ready").map(|it| it.node_id);
-    let nodes = context.client.list_nodes(None).await?.nodes;
-    let other = nodes.into_iter().find(|node| node.state == "ready" && has_docker(node)).map(|node| node.id);
-    own.or(other).ok_or_else(|| Failure::failed("no node with Docker is ready to read the store"))
-}
-
-/// Returns the backups of a volume, oldest first.
-pub(super) async fn read_store(
-    context: &CommandContext,
-    name: &str,
-    node: Option<String>,
-    store: BackupStore,
-) -> Result<Vec<Backup>, Failure> {
-    let request = ListBackupsRequest {
-        store: Some(store),
-        node: if let Some(node) = node { node } else { reader_of(context, name).await? },
-        volume: name.into(),
-    };
-    Ok(context.client.operate(request, NodeOperationsClient::list_backups).await?.backups)
-}
-
 pub async fn list(
     context: &CommandContext,
     name: &str,
@@ -366,7 +338,7 @@ pub async fn list(
     flags: StoreFlags,
 ) -> Result<(), Failure> {
     let known = stored_settings(&context.client, name).await?;
-    let backups = read_store(context, name, node, store_of(flags, known.store, name)?).await?;
+    let backups = stores::read(&context.client, name, node, store_of(flags, known.store, name)?).await?.backups();
     if backups.is_empty() && known.method.is_empty() {
         let hint = "the store has no backup with that name either; the volume of a stack is named STACK_KEY";
         named(context.client.list_volumes().await?, name, None).map_err(|failure| failure.with_hint(hint))?;

@@ -8,12 +8,12 @@ use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupSettings, BackupStore, RestoreVolumeRequest, Transfer, Volume, VolumeBackups};
 
 use self::empty_start::{
-    check_dump, check_empty_start, check_has_no_unrecorded_copy, check_last_is_listed, check_wants_task,
-    removed_spares, start_empty,
+    check_dump, check_empty_start, check_has_no_unrecorded_copy, check_last_is_listed, check_nodes_have_dump,
+    check_wants_task, removed_spares, start_empty,
 };
-use super::backup::{self, read_store, store_of};
+use super::backup::{self, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, host_names, missing_task, nested, parts, set_aside, steps};
+use super::{databases, host_names, missing_task, nested, parts, set_aside, steps, stores};
 use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
@@ -71,13 +71,14 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         && let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it))
     {
         // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
-        let backups = read_store(context, &name, None, store.clone()).await?;
-        check_dump(&backups, lost, &snapshot)?;
-        check_last_is_listed(&backups, &row, &store, &snapshot)?;
+        let listings = stores::read(&context.client, &name, None, store.clone()).await?;
+        let dump = check_dump(&listings.backups(), lost, &snapshot)?;
+        check_last_is_listed(&listings.backups(), &row, &store, &snapshot)?;
         parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), &name);
         check_empty_start(lost, &volumes, force)?;
         check_has_no_unrecorded_copy(&context.client, &name, &volumes).await?;
         check_wants_task(context, lost, service.as_deref().unwrap_or(&known.dump_service)).await?;
+        check_nodes_have_dump(context, lost, &listings, &dump).await?;
         start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
     }
     let request = RestoreVolumeRequest {
@@ -258,7 +259,7 @@ async fn stored_load_command(
     let Some(known) = row.settings.as_ref().filter(|known| !known.load_command.is_empty()) else {
         return Ok(Vec::new());
     };
-    let backups = read_store(context, name, None, store.clone()).await?;
+    let backups = stores::read(&context.client, name, None, store.clone()).await?.backups();
     // The node prefers the saved life, and leaves out what a failed backup has left after the last one.
     let is_last_good = |it: &Backup| !row.error.is_empty() && it.id.starts_with(&row.last_snapshot);
     let wanted = backups.iter().filter(|backup| backup.id.starts_with(snapshot));

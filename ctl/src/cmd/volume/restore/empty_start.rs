@@ -1,6 +1,7 @@
 //! Lets a task start empty after the loss of its volume, so that it can load a dump. Every refusal comes before the volume is given up.
 
 use goat_core::model::backup::place_of;
+use goat_core::model::text::list;
 use goat_core::model::{LifeId, Mode, ServiceSpec};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
@@ -11,6 +12,7 @@ use crate::client::{Client, Control, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
 use crate::cmd::restore::current_services;
 use crate::cmd::volume::steps;
+use crate::cmd::volume::stores::Listings;
 use crate::cmd::volume::transfer::{self, is_lost};
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
@@ -161,8 +163,34 @@ fn check_can_load(lost: &Volume, mut servers: Vec<&ServiceSpec>, chosen: &str, n
     }
 }
 
-/// Refuses what the node would refuse after the empty start.
-pub(super) fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<(), Failure> {
+/// Refuses an empty start that may happen on a node whose directory lacks the dump.
+pub(super) async fn check_nodes_have_dump(
+    context: &CommandContext,
+    lost: &Volume,
+    listings: &Listings,
+    id: &str,
+) -> Result<(), Failure> {
+    let services = current_services(context).await?;
+    let users = || services.iter().filter(|it| !it.removed && lost.services.contains(&it.spec.name));
+    let (having, mut lacking) = listings.nodes_by_backup(id);
+    lacking.retain(|node| node.availability == "active" && users().all(|it| allows(&it.spec, node)));
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let names = |nodes: &[&Node]| list(nodes.iter().map(|node| &node.name));
+    let pauses = Vec::from_iter(lacking.iter().map(|node| format!("goatctl node pause {}", node.name))).join(" && ");
+    Err(Failure::failed(format!(
+        "the task might start on {}, but the dump {id:.8} can be read only on {}",
+        names(&lacking),
+        names(&having)
+    ))
+    .with_hint(format!(
+        "run `{pauses}`, repeat this command, and then use `goatctl node activate`; or copy the store's directory to each node"
+    )))
+}
+
+/// Refuses what the node would refuse after the empty start. Returns the id of the dump.
+pub(super) fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<String, Failure> {
     let stored = |it: &Backup| StoredBackup {
         id: it.id.clone(),
         time: it.time.clone(),
@@ -184,7 +212,7 @@ pub(super) fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<
         let text = format!("the newest dump, {:.8}, is far smaller than an earlier backup", chosen.id);
         return Err(Failure::failed(text).with_hint("choose one with --backup"));
     }
-    Ok(())
+    Ok(chosen.id.clone())
 }
 
 /// Refuses a store that has neither the last backup nor a later one, as the node would after the empty start.

@@ -1,0 +1,100 @@
+//! Reads the backups of a volume through nodes. If the store is a directory, each node may have its own.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use goat_proto::v1::{Backup, BackupStore, ListBackupsRequest, Node};
+
+use crate::client::{Client, NodeOperationsClient};
+use crate::cmd::node::has_docker;
+use crate::exit::Failure;
+
+/// The number of nodes that are asked for the directories of a volume without a ready node.
+const MAX_READERS: usize = 16;
+
+/// The backups that each of the asked nodes has listed. One that has failed has none.
+#[derive(Debug, Default)]
+pub(super) struct Listings(Vec<(Node, Vec<Backup>)>);
+
+impl Listings {
+    /// Returns each backup once, oldest first.
+    pub(super) fn backups(&self) -> Vec<Backup> {
+        let mut seen = BTreeSet::new();
+        let all = self.0.iter().flat_map(|(_, backups)| backups);
+        let mut backups: Vec<Backup> = all.filter(|it| seen.insert(&it.id)).cloned().collect();
+        // The order of a node also allows for a clock that was wrong.
+        if let Some((_, whole)) = self.0.iter().find(|(_, own)| own.len() == backups.len()) {
+            return whole.clone();
+        }
+        backups.sort_by_key(|it| it.time.parse::<jiff::Timestamp>().ok());
+        backups
+    }
+
+    /// Returns the nodes that have listed a backup, and those that have not.
+    pub(super) fn nodes_by_backup(&self, id: &str) -> (Vec<&Node>, Vec<&Node>) {
+        let nodes = |has_it: bool| {
+            let fitting = self.0.iter().filter(move |(_, backups)| backups.iter().any(|it| it.id == id) == has_it);
+            fitting.map(|(node, _)| node).collect()
+        };
+        (nodes(true), nodes(false))
+    }
+}
+
+/// Fails if no node could read the store. `node` is the user's choice.
+pub(super) async fn read(
+    client: &Client,
+    name: &str,
+    node: Option<String>,
+    store: BackupStore,
+) -> Result<Listings, Failure> {
+    let readers = match node {
+        Some(id) => vec![Node { id, ..Node::default() }],
+        None => readers_of(client, name, &store).await?,
+    };
+    let ask = |node: &Node| {
+        let request = ListBackupsRequest { store: Some(store.clone()), node: node.id.clone(), volume: name.into() };
+        client.operate(request, NodeOperationsClient::list_backups)
+    };
+    let mut answers = join_all(readers.iter().map(ask)).await;
+    if answers.iter().all(Result::is_err) {
+        let first = answers.drain(..).find_map(Result::err);
+        return Err(first.unwrap_or_else(|| Failure::failed("no node with Docker is ready to read the store")));
+    }
+    let backups = answers.into_iter().map(|answer| answer.map(|list| list.backups).unwrap_or_default());
+    Ok(Listings(readers.into_iter().zip(backups).collect()))
+}
+
+/// Returns the node of a volume if it is ready. Otherwise any node can read a server, and several are needed for a directory.
+async fn readers_of(client: &Client, name: &str, store: &BackupStore) -> Result<Vec<Node>, Failure> {
+    let volumes = client.list_volumes().await?;
+    let mut nodes = client.list_nodes(None).await?.nodes;
+    nodes.retain(|node| node.state == "ready" && has_docker(node));
+    let own = volumes.iter().find(|it| it.name == name && !it.is_spare && it.node_state == "ready");
+    if let Some(node) = own.and_then(|copy| nodes.iter().find(|node| node.id == copy.node_id)) {
+        return Ok(vec![node.clone()]);
+    }
+    let is_directory = goat_core::model::backup::BackupStore::from(store.clone()).is_directory();
+    nodes.truncate(if is_directory { MAX_READERS } else { 1 });
+    Ok(nodes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directories_of_two_nodes_give_one_list() {
+        let listing = |node: &str, seconds: &[u8]| {
+            let backup =
+                |at: &u8| Backup { id: at.to_string(), time: format!("1970-01-01T00:00:0{at}Z"), ..Backup::default() };
+            (Node { name: node.into(), ..Node::default() }, seconds.iter().map(backup).collect())
+        };
+        let listings = Listings(vec![listing("a", &[1, 3]), listing("b", &[1, 2])]);
+        assert_eq!(Vec::from_iter(listings.backups().into_iter().map(|it| it.id)), ["1", "2", "3"]);
+        let (having, lacking) = listings.nodes_by_backup("3");
+        assert_eq!(
+            [having, lacking].map(|nodes| Vec::from_iter(nodes.iter().map(|it| it.name.as_str()))),
+            [["a"], ["b"]]
+        );
+    }
+}
