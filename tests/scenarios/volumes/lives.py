@@ -508,3 +508,22 @@ def test_a_load_into_a_second_volume_does_not_replace_the_first(cluster: Cluster
     (cluster.files("data") / "db").write_text("later rows")
     expect(cluster.refusal("volume", "restore", "data", "--as", "check", "--force", "--load", LOAD), "loads into data")
     assert rows_of(cluster) == "later rows"
+
+
+@pytest.mark.parametrize(("remedy", "rows"), [("move", "new"), ("restore", "old")])
+def test_a_node_that_returns_between_two_restores_keeps_its_data(cluster: Cluster, directory: Path, remedy: str, rows: str) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", "uploads:/uploads")
+    home = cluster.node_of("data")
+    for volume in ("data", "uploads"):
+        (cluster.files(volume) / "db").write_text("old")
+        cluster.goatctl("volume", "backup", volume, "--pause", "--monitor", "0", *store_flags(directory))
+        (cluster.files(volume) / "db").write_text("new")
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    target = cluster.node_of("data")
+    cluster.repair()
+    expect(cluster.refusal("volume", "restore", "uploads", "--force"), "nothing was changed", f"volume move uploads --to {target}")
+    cluster.goatctl("volume", remedy, "uploads", "--to", target, "--monitor", "0", *(["--force"] if remedy == "restore" else []))
+    assert cluster.goatctl("exec", "db.1", "cat", "/uploads/db") == rows
+    assert (cluster.files("uploads", home) / "db").read_text() == "new"

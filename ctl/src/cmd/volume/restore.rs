@@ -1,6 +1,7 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
 mod empty_start;
+mod split;
 
 use goat_core::model::backup::checksum_of_command;
 use goat_core::volumes::pg_restore;
@@ -152,6 +153,10 @@ async fn start(
 ) -> Result<Transfer, Failure> {
     if request.force && request.load_command.is_empty() {
         let replaced = target_of(&request);
+        if request.node.is_empty() {
+            let services = current_services(context).await?;
+            split::check(services.iter().filter(|it| !it.removed).map(|it| &it.spec), volumes, replaced)?;
+        }
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
         if volumes.iter().any(|copy| copy.name == *replaced && is_lost(copy)) {
             set_aside::newer_copy_warnings(volumes, replaced).iter().for_each(|text| print_stderr(text));
