@@ -11,6 +11,7 @@ mod check;
 pub(super) mod data;
 mod default_network;
 mod dropped_files;
+mod empty_starts;
 mod fill_order;
 mod findings;
 mod image_volumes;
@@ -58,6 +59,7 @@ struct Additions {
     files: Vec<versions::NewFile>,
     volumes: Vec<data::Found>,
     backups: backups::BackupChanges,
+    arrivals: empty_starts::Arrivals,
     sent: sent_files::SentFiles,
     /// Only of a dry run.
     preview: Preview,
@@ -72,6 +74,7 @@ impl Additions {
         before: &[CurrentService],
         findings: &mut Findings,
     ) -> Result<(), Failure> {
+        self.arrivals.warn_of_failed(&context.client).await?;
         self.sent.report_conflicts(&context.client).await;
         unfinished_updates::name_paused(&context.client, &Vec::from_iter(planned.iter().map(|it| &it.name))).await?;
         image_volumes::check_pulled(&context.client, planned, before, findings).await
@@ -81,6 +84,8 @@ impl Additions {
     async fn after_failure(&self, context: &CommandContext, planned: &[PlannedService], before: &[CurrentService]) {
         self.backups.take_back_commands(context, planned, before).await;
         self.sent.report_after_failure(&context.client, before).await;
+        // The failure of the rollout is the result.
+        drop(self.arrivals.warn_of_failed(&context.client).await);
     }
 }
 
@@ -101,7 +106,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let volumes = data::find(context, &stack, &specs, &mut findings).await?;
     data::check_global(&context.client, &specs, &mut findings).await?;
     let backups = backups::BackupChanges::plan(context, &stack, &files).await?;
-    backups.warn_about_empty_starts(&context.client, &specs, &volumes).await?;
+    let arrivals = empty_starts::warn(&context.client, &specs, &volumes, backups.saved()).await?;
     // The managers do not know the volumes that were just found, so they would predict other nodes.
     let with_preview = args.dry_run && volumes.is_empty();
     let preview = check::check(&context.client, &planned, &networks, &files, with_preview).await?;
@@ -109,7 +114,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, &current, args.dry_run).await?;
     dropped_files::warn(&context.client, &stack, &current).await;
-    let additions = Additions { networks, files, volumes, backups, sent, preview };
+    let additions = Additions { networks, files, volumes, backups, arrivals, sent, preview };
     let (is_quiet, mut progress) = (args.wait.wait.quiet, Progress::default());
     let unbuilt: Vec<&String> = builds.names().filter(|_| args.dry_run).collect();
     if !args.dry_run && builds.names().next().is_some() {

@@ -10,7 +10,8 @@ from unittest import mock
 
 import pytest
 from support.cluster import SHELL, Cluster, started_cluster
-from support.programs import expect, output_of_failure, run, temporary_directory
+from support.programs import TIMEOUT_SECONDS, expect, output_of_failure, run, temporary_directory
+from support.projects import Project, service
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import other_than
 from support.waiting import wait_until
@@ -501,3 +502,20 @@ def test_a_dump_in_the_directory_of_one_node_is_loaded_there(cluster: Cluster, d
     cluster.goatctl("node", "pause", without_store)
     assert restored(cluster) == "rows"
     cluster.reset()
+
+
+def test_an_apply_names_the_failed_restore_for_which_it_has_waited(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "rows")
+    cluster.remove_services()
+    cluster.remove_volumes()
+    hook.write_text(f'case " $* " in *" restore "*) until [ -e {directory}/fail ]; do sleep 0.1; done;; esac')
+    cluster.goatctl("volume", "restore", "data", "--detach")
+    project = Project(cluster, directory, "shop")
+    project.write({"db": service("data:/data")}, volumes={"data": {"name": "data"}})
+    log = directory / "apply.log"
+    with cluster.in_background(*project.words(), log=log) as apply:
+        wait_until("the task waits", lambda: "restore of data" in log.read_text())
+        (directory / "store").rename(directory / "unmounted")
+        (directory / "fail").touch()
+        apply.wait(TIMEOUT_SECONDS)
+    expect(log.read_text(), "the volume data starts empty, since its restore has failed")

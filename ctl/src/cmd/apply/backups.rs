@@ -8,13 +8,13 @@ use goat_core::model::{FileKind, Mode, ServiceSpec, TaskState, UpdateState};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1;
 
-use super::data::{Found, allows, may_have_volumes};
+use super::data::{allows, may_have_volumes};
 use super::versions::NewFile;
 use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::restore::current_services;
-use crate::cmd::volume::{backup, databases, parts, transfer};
+use crate::cmd::volume::{backup, databases, parts};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
 use crate::compose::backups::DeclaredBackup;
@@ -85,29 +85,9 @@ impl BackupChanges {
         Ok(Self { changes, earlier: stored, saved })
     }
 
-    /// Warns of the volumes that have a backup, and that changed services would create empty. `found` are on a node, without a record.
-    pub async fn warn_about_empty_starts(
-        &self,
-        client: &Client,
-        specs: &[&ServiceSpec],
-        found: &[Found],
-    ) -> Result<(), Failure> {
-        let is_mounted = |name: &&String| specs.iter().any(|spec| local_mounts(spec).any(|it| it.source == **name));
-        let mut names = Vec::from_iter(self.saved.iter().filter(is_mounted));
-        names.retain(|name| found.iter().all(|it| it.name != **name));
-        if names.is_empty() {
-            return Ok(());
-        }
-        // The tasks wait for a volume that is arriving.
-        let transfers = transfer::list(client).await?;
-        names.retain(|name| !transfers.iter().any(|it| transfer::is_placing(it) && it.volumes.contains(name)));
-        let volumes = client.list_volumes().await?;
-        for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {
-            print_stderr(&format!(
-                "warning: the volume {name} starts empty, although it has backups; to bring its data back, run `goatctl volume restore {name}`, which needs --force"
-            ));
-        }
-        Ok(())
+    /// Returns the volumes that have a backup.
+    pub fn saved(&self) -> &[String] {
+        &self.saved
     }
 
     pub fn is_empty(&self) -> bool {

@@ -1,0 +1,65 @@
+//! Warns of the volumes that start empty, although a user may expect data: they have backups, or a transfer was to bring it.
+
+use goat_core::model::ServiceSpec;
+use goat_core::model::volume::local_mounts;
+
+use super::data::Found;
+use crate::client::Client;
+use crate::cmd::volume::transfer;
+use crate::exit::{Failure, print_stderr};
+
+/// The ids of the transfers for whose new volumes the tasks of a plan wait.
+#[derive(Debug, Default)]
+pub(super) struct Arrivals(Vec<String>);
+
+/// Warns of the `saved` volumes that changed services would create empty. `found` are on a node, without a record.
+pub(super) async fn warn(
+    client: &Client,
+    specs: &[&ServiceSpec],
+    found: &[Found],
+    saved: &[String],
+) -> Result<Arrivals, Failure> {
+    let mut names = Vec::from_iter(specs.iter().flat_map(|spec| local_mounts(spec)).map(|mount| &mount.source));
+    names.retain(|name| found.iter().all(|it| it.name != **name));
+    names.sort();
+    names.dedup();
+    if names.is_empty() {
+        return Ok(Arrivals::default());
+    }
+    // A transfer that ends between the two lists has recorded its volume.
+    let transfers = match transfer::list(client).await {
+        Err(failure) if failure.is_unsupported() => return Ok(Arrivals::default()),
+        transfers => transfers?,
+    };
+    let volumes = client.list_volumes().await?;
+    let mut arrivals = Vec::new();
+    for name in names.into_iter().filter(|name| volumes.iter().all(|it| it.name != **name)) {
+        if let Some(arrival) = transfers.iter().find(|it| transfer::is_placing(it) && it.volumes.contains(name)) {
+            arrivals.push(arrival.id.clone());
+        } else if saved.contains(name) {
+            print_stderr(&format!(
+                "warning: the volume {name} starts empty, although it has backups; to bring its data back, run `goatctl volume restore {name}`, which needs --force"
+            ));
+        }
+    }
+    Ok(Arrivals(arrivals))
+}
+
+impl Arrivals {
+    /// Names the transfers that have failed during the rollout. The tasks have not waited for another one.
+    pub(super) async fn warn_of_failed(&self, client: &Client) -> Result<(), Failure> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        for failed in transfer::list(client).await?.iter().filter(|it| it.phase == "failed" && self.0.contains(&it.id))
+        {
+            print_stderr(&format!(
+                "warning: the volume {} starts empty, since its {} has failed: {}; repeat that with --force",
+                failed.volumes.join(", "),
+                failed.kind,
+                failed.error
+            ));
+        }
+        Ok(())
+    }
+}
