@@ -319,19 +319,20 @@ def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stop
         wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
 
 
-def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_task(cluster: Cluster, directory: Path) -> None:
+@pytest.mark.parametrize("name", ["uploads", "ab" * 32], ids=["named", "once_anonymous"])
+def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_task(cluster: Cluster, directory: Path, name: str) -> None:
     home = WORKERS[0]
     cluster.add_image("sidecar")
     # Like a volume of Compose, it has no option against prunes.
-    cluster.docker(home, "/volumes/create", "--json", json.dumps({"Name": "uploads"}))
-    (cluster.files("uploads", home) / "picture").write_text("pixels")
+    cluster.docker(home, "/volumes/create", "--json", json.dumps({"Name": name}))
+    (cluster.files(name, home) / "picture").write_text("pixels")
     db = service("data:/data", "uploads:/uploads", script=f"{LINGERING}; while sleep 0.1; do :; done", stop_grace_period="2m")
     sidecar = service(image="sidecar", pull_policy="never", network_mode="service:db")
     project = Project(cluster, directory / "shop", "shop")
-    project.write({"db": db, "sidecar": sidecar}, volumes={name: {"name": name} for name in ("data", "uploads")})
+    project.write({"db": db, "sidecar": sidecar}, volumes={"data": {"name": "data"}, "uploads": {"name": name}})
     project.apply()
     prune_during_backup(cluster, directory, home, "shop-db", tasks=2)
-    assert (cluster.files("uploads", home) / "picture").read_text() == "pixels"
+    assert (cluster.files(name, home) / "picture").read_text() == "pixels"
     assert wait_until("the sidecar runs again", lambda: project.inside("sidecar", "echo back")) == "back"
 
 

@@ -33,6 +33,8 @@ pub struct MountedVolume {
     pub name: String,
     /// Empty for the whole volume.
     pub subpath: PathBuf,
+    /// Whether it ends with the container.
+    pub is_anonymous: bool,
 }
 
 /// A running container that mounts a volume.

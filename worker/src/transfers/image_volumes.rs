@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
+use goat_core::model::volume::is_scratch_path;
 use goat_proto::v1::TransferOrder;
 
 use super::file_search;
@@ -22,7 +22,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     for user in machine.stopped_containers(order, name).await? {
         // Another of the tasks may have a named volume at the same path.
         for (target, volume) in
-            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && is_anonymous_name(&volume.name))
+            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && volume.is_anonymous)
         {
             if has_written(machine, &user, &volume.name).await? {
                 return Err(Error::permanent(format!(
@@ -85,8 +85,7 @@ async fn find_files_around(machine: &Machine, name: &str, users: &[VolumeUser]) 
     let mut found = Vec::new();
     // A read-only mount is not meant for the task's data.
     for user in users.iter().filter(|user| user.task.is_some() && user.can_write) {
-        let is_of_image =
-            |(outer, volume): &(&String, &MountedVolume)| is_anonymous_name(&volume.name) && !is_scratch_path(outer);
+        let is_of_image = |(outer, volume): &(&String, &MountedVolume)| volume.is_anonymous && !is_scratch_path(outer);
         for (outer, anonymous) in user.volumes.iter().filter(is_of_image) {
             let inside =
                 user.volumes.iter().filter(|(inner, own)| own.name == name && Path::new(inner).starts_with(outer));

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use goat_core::model::text::truncated;
-use goat_core::model::volume::{is_anonymous_name, is_scratch_path};
+use goat_core::model::volume::is_scratch_path;
 use goat_proto::v1::TransferOrder;
 
 use super::file_search;
@@ -33,9 +33,9 @@ pub(super) async fn warning(machine: &Machine, order: &TransferOrder, name: &str
     let users = machine.volumes().users_of(name).await?;
     let containers = Vec::from_iter(users.into_iter().filter(|user| !user.is_by_path).map(|user| user.volumes));
     let mut omitted = Vec::new();
-    for (target, volume) in nested_volumes(&containers, name) {
+    for (target, MountedVolume { name: volume, is_anonymous, .. }) in nested_volumes(&containers, name) {
         // `image_volumes` has found no data in this one.
-        let is_unused = is_anonymous_name(volume) && order.image_volumes.contains(target);
+        let is_unused = *is_anonymous && order.image_volumes.contains(target);
         if !is_unused && may_have_files(machine, volume).await? {
             omitted.push(format!("the volume {volume} at {target:?}"));
         }
@@ -118,12 +118,12 @@ fn places_of<'a>(path: &'a Path, mounts: &'a Mounts, name: &'a str) -> impl Iter
 }
 
 /// Returns the targets and names of the other volumes that are mounted below this one.
-fn nested_volumes<'a>(containers: &'a [Mounts], name: &str) -> BTreeSet<(&'a String, &'a String)> {
+fn nested_volumes<'a>(containers: &'a [Mounts], name: &str) -> BTreeSet<(&'a String, &'a MountedVolume)> {
     let mut nested = BTreeSet::new();
     for mounts in containers {
         for (target, volume) in mounts {
             if volume.name != name && targets_of(mounts, name).any(|own| Path::new(target).starts_with(own)) {
-                nested.insert((target, &volume.name));
+                nested.insert((target, volume));
             }
         }
     }
@@ -181,7 +181,7 @@ fn may_lead_to_other_data(link: &Path, target: &Path, containers: &[Mounts], nam
             match mounts.iter().rfind(|(mounted_at, _)| path.starts_with(mounted_at)) {
                 _ if stays_inside(inside) => is_harmless = true,
                 Some((_, volume)) if volume.name == name => is_harmless = true,
-                Some((_, volume)) if !is_anonymous_name(&volume.name) => return true,
+                Some((_, volume)) if !volume.is_anonymous => return true,
                 Some(_) | None => is_harmless |= is_system_file(&path),
             }
         }
@@ -215,7 +215,11 @@ mod tests {
     fn mounts(pairs: &[(&str, &str)]) -> Mounts {
         let volume = |source: &str| {
             let (name, subpath) = source.split_once('/').unwrap_or((source, ""));
-            MountedVolume { name: name.into(), subpath: subpath.into() }
+            MountedVolume {
+                name: name.into(),
+                subpath: subpath.into(),
+                is_anonymous: goat_core::model::volume::is_anonymous_name(name),
+            }
         };
         pairs.iter().map(|&(target, source)| (target.to_owned(), volume(source))).collect()
     }
@@ -295,7 +299,7 @@ mod tests {
             ("/a/db2", "next"),
         ]);
         let containers = [own.clone(), own];
-        let names = Vec::from_iter(nested_volumes(&containers, "db").into_iter().map(|(_, name)| name.as_str()));
+        let names = Vec::from_iter(nested_volumes(&containers, "db").into_iter().map(|(_, it)| it.name.as_str()));
         assert_eq!(names, ["wal"]);
     }
 }

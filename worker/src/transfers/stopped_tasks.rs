@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::volume::is_anonymous_name;
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job, Machine};
@@ -55,9 +54,10 @@ async fn other_volumes(
     name: &str,
 ) -> Result<BTreeMap<String, Vec<VolumeUser>>, Error> {
     let stopped = machine.stopped_containers(order, name).await?;
-    let mounted = BTreeSet::from_iter(stopped.iter().flat_map(|user| user.volumes.values()).map(|volume| &volume.name));
+    let named = stopped.iter().flat_map(|user| user.volumes.values()).filter(|volume| !volume.is_anonymous);
+    let mounted = BTreeSet::from_iter(named.map(|volume| &volume.name));
     let mut found = BTreeMap::new();
-    for other in mounted.into_iter().filter(|it| *it != name && !order.volumes.contains(it) && !is_anonymous_name(it)) {
+    for other in mounted.into_iter().filter(|it| *it != name && !order.volumes.contains(it)) {
         // A volume that is mounted from a device has no directory to search.
         if machine.volumes().find_volume(other).await?.is_some_and(|volume| volume.dir.is_some()) {
             let mut users = machine.volumes().users_of(other).await?;

@@ -12,16 +12,21 @@ use crate::runtime::MountedVolume;
 pub(super) const HIDDEN: &str = "/.goat-volumes";
 
 /// Returns the volumes where the program of a container sees them. Docker lists a subpath as a path of the node, and its volume as hidden.
-pub(super) fn volumes_by_target(mounts: &[MountPoint]) -> BTreeMap<String, MountedVolume> {
+pub(super) fn volumes_by_target(
+    mounts: &[MountPoint],
+    is_anonymous: impl Fn(&str) -> bool,
+) -> BTreeMap<String, MountedVolume> {
     let is_hidden =
         |mount: &&MountPoint| mount.destination.as_ref().is_some_and(|it| Path::new(it).starts_with(HIDDEN));
     let hidden = Vec::from_iter(mounts.iter().filter(is_hidden).filter_map(|mount| mount.name.as_ref()));
     let volume_of = |mount: &MountPoint| match mount.name.as_ref().filter(|name| !name.is_empty()) {
-        Some(name) => Some(MountedVolume { name: name.clone(), subpath: PathBuf::new() }),
+        Some(name) => {
+            Some(MountedVolume { name: name.clone(), subpath: PathBuf::new(), is_anonymous: is_anonymous(name) })
+        }
         // Docker's list may lack the directory of a volume.
         None => hidden.iter().find_map(|name| {
             let (_, subpath) = mount.source.as_ref()?.split_once(&format!("/{name}/_data/"))?;
-            Some(MountedVolume { name: (*name).clone(), subpath: subpath.into() })
+            Some(MountedVolume { name: (*name).clone(), subpath: subpath.into(), is_anonymous: is_anonymous(name) })
         }),
     };
     let visible = mounts.iter().filter(|mount| !is_hidden(mount));

@@ -17,10 +17,9 @@ use bollard::models::{
 };
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
-use goat_core::model::volume::is_anonymous_name;
 use goat_core::model::{NodeId, TransferId};
 
-use super::container::followers;
+use super::container::{followers, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, with_timeout};
@@ -75,9 +74,12 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
     let mut users = volumes::containers_with(runtime, volume, &["running", "paused"]).await?;
     users.retain(|user| transfer_of(user).is_none());
     let tasks = followers::with_companions(runtime, users).await?;
-    let mounts = tasks.iter().flat_map(|task| task.mounts.iter().flatten());
-    let names: BTreeSet<&String> = mounts.filter_map(|mount| mount.name.as_ref()).collect();
-    for other in names.into_iter().filter(|name| *name != volume && !is_anonymous_name(name)) {
+    let mut names = BTreeSet::new();
+    for task in &tasks {
+        let mounted = task.mounts.iter().flatten().filter_map(|mount| mount.name.as_ref());
+        names.extend(mounted.filter(|name| *name != volume && !labels::is_anonymous(task.labels.as_ref(), name)));
+    }
+    for other in names {
         if volume_records::inspect(runtime, other).await?.is_some_and(|found| is_prunable(&found)) {
             add_volume(runtime, other, transfer).await?;
         }

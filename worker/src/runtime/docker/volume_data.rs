@@ -94,7 +94,7 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
         is_by_path: false,
         is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
         created_at_s: container.created.unwrap_or(0),
-        volumes: mounted_paths::volumes_by_target(&mounts),
+        volumes: mounted_paths::volumes_by_target(&mounts, |name| labels::is_anonymous(own.as_ref(), name)),
     }
 }
 

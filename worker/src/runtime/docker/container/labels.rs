@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bollard::models::{ContainerUpdateBody, HostConfig};
+use goat_core::model::volume::is_anonymous_name;
 use goat_core::model::{ClusterId, Driver, NodeId, OnDisconnect, TaskId};
 use goat_proto::convert::{self, WireEnum};
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,8 @@ const STOP_DELAY_MS: &str = "io.goat.stop-delay-ms";
 const HEALTH: &str = "io.goat.health";
 /// JSON. Earlier versions did not write this label.
 const LIMITS: &str = "io.goat.limits";
+/// The volumes that the spec mounts by a name which Docker has chosen, with commas between them. Only present if there are any.
+const NAMED_VOLUMES: &str = "io.goat.named-volumes";
 
 /// Filter for the containers of a node.
 pub(crate) fn node_filter(node: NodeId) -> String {
@@ -79,7 +82,18 @@ pub(crate) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, Str
     if let Some(cluster) = request.cluster {
         set(CLUSTER, cluster.to_string());
     }
+    let sources = request.spec.mounts.iter().map(|mount| mount.source.as_str());
+    let named = Vec::from_iter(sources.filter(|source| is_anonymous_name(source)));
+    if !named.is_empty() {
+        set(NAMED_VOLUMES, named.join(","));
+    }
     labels
+}
+
+/// Whether a volume of the container with these labels ends with it. One that was anonymous before a spec named it does not.
+pub(crate) fn is_anonymous(labels: Option<&HashMap<String, String>>, volume: &str) -> bool {
+    let named = labels.and_then(|labels| labels.get(NAMED_VOLUMES));
+    is_anonymous_name(volume) && !named.is_some_and(|names| names.split(',').any(|name| name == volume))
 }
 
 /// Adds the limits with which the container is created.
