@@ -170,6 +170,15 @@ fn reports_failed_attempt(line: &str) -> bool {
     is_bad_input || is_redis_unready(line) || line.starts_with(ARCHIVE_FOR_PSQL)
 }
 
+/// Whether a shell has refused a redirection, in lower case. Programs also name harmless files that they may not open.
+fn is_refused_redirection(line: &str) -> bool {
+    let Some((program, message)) = line.split_once(": ") else { return false };
+    let is_shell = ["sh", "ash", "bash", "dash"].contains(&program.rsplit('/').next().unwrap_or(program));
+    let is_in_script =
+        message.starts_with("line ") || message.contains("can't create ") || message.contains("cannot create ");
+    is_shell && is_in_script && [": permission denied", ": read-only file system"].iter().any(|end| line.ends_with(end))
+}
+
 fn reports_failure(line: &str) -> bool {
     let line = line.trim().to_lowercase();
     if HARMLESS.iter().any(|(start, end)| line.contains(start) && line.ends_with(end)) {
@@ -185,7 +194,11 @@ fn reports_failure(line: &str) -> bool {
         ["error ", "err ", "(error) ", "invalid command \\"].iter().any(|start| line.starts_with(start));
     let severity = line.split_once(":  ").and_then(|(before, _)| before.rsplit(' ').next());
     let is_translated = severity.is_some_and(|word| TRANSLATED_ERRORS.contains(&word));
-    is_killed || is_translated || begins_as_error || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
+    is_killed
+        || is_translated
+        || is_refused_redirection(&line)
+        || begins_as_error
+        || FAILURES.iter().any(|text| line.match_indices(text).any(is_word))
 }
 
 impl ErrorOutput {
@@ -294,6 +307,9 @@ mod tests {
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
             "ERR",
+            "sh: can't create /backup/db.sql: Permission denied",
+            "/bin/sh: 1: cannot create /backup/db.sql: Read-only file system",
+            "bash: line 1: /backup/db.sql: Permission denied",
             "Invalid argument(s)",
             "MASTERDOWN Link with MASTER is down",
             "invalid command \\N",
@@ -314,6 +330,8 @@ mod tests {
             "pg_restore: creating TABLE \"public.error\"\npg_dump: dumping contents of public.last_error: 3 rows",
             "mysqldump: [Warning] Using a password on the command line interface can be insecure.",
             "1+0 records in",
+            "could not change directory to \"/root\": Permission denied",
+            "bash: /root/.bash_profile: Permission denied",
             "bash: warning: setlocale: LC_ALL: cannot change locale (en_US.UTF-8): No such file or directory",
         ] {
             assert_eq!(verdict(line), Ok(()), "{line}");
