@@ -178,6 +178,11 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
                 "the node has no space for the backup {:.8}: {}; free some, and repeat the restore",
                 backup.id, error.text
             )
+        } else if error.text.contains("<index/") {
+            format!(
+                "the index of the store cannot be read: {}; run `restic -r STORE rebuild-index`, and repeat the restore",
+                error.text
+            )
         } else {
             format!(
                 "the backup {:.8} cannot be read: {}; --backup ID restores another, and `restic check --read-data` finds damage",
