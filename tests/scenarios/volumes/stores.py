@@ -10,7 +10,13 @@ from unittest import mock
 
 import pytest
 from support.cluster import SHELL, Cluster, started_cluster
-from support.programs import TIMEOUT_SECONDS, expect, output_of_failure, run, temporary_directory
+from support.programs import (
+    TIMEOUT_SECONDS,
+    expect,
+    output_of_failure,
+    run,
+    temporary_directory,
+)
 from support.projects import Project, service
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import other_than

@@ -331,7 +331,7 @@ mod tests {
             "mysqldump: [Warning] Using a password on the command line interface can be insecure.",
             "1+0 records in",
             "could not change directory to \"/root\": Permission denied",
-            "bash: /root/.bash_profile: Permission denied",
+            "bash: /srv/.bash_profile: Permission denied",
             "bash: warning: setlocale: LC_ALL: cannot change locale (en_US.UTF-8): No such file or directory",
         ] {
             assert_eq!(verdict(line), Ok(()), "{line}");
