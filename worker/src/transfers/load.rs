@@ -67,7 +67,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
     if watch.is_some_and(|watch| watch.is_ignored(&order.command.join(" "))) {
         return Err(Error::permanent(format!(
-            "the load has written dump.rdb, but the server does not read it, and overwrites it when it saves; follow \
+            "the load has written dump.rdb, but the server ignores that file, now or at its next start; follow \
              \"Bring back a dump of Redis\" in docs/backups.md, since with appendonly an import of that file alone empties {name}; back up such a server with --stop"
         )));
     }

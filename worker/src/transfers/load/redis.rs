@@ -13,6 +13,16 @@ use crate::runtime::docker::container_processes;
 use crate::transfers::job::{Error, Machine, blocking};
 
 const SERVERS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
+/// The parts of a command that bring a dump into the append-only file, in lower case.
+const LOG_REWRITES: [&str; 3] = ["appendonly.aof", "bgrewriteaof", "appendonly yes"];
+
+/// The state of dump.rdb after the writes of other programs than the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileState {
+    Unchanged,
+    Unread,
+    Read,
+}
 
 #[derive(Debug)]
 pub(super) struct FileWatch {
@@ -52,35 +62,42 @@ impl FileWatch {
         Ok(Self { events, dir, has_log })
     }
 
-    /// Whether the command has written the file, and neither this server nor the next one reads it.
+    /// Whether the command has written the file, and its data does not reach this server and the next one.
     pub fn is_ignored(&self, command: &str) -> bool {
         let command = command.to_lowercase();
         // A command may stop the server after its own end.
         let is_replaced = command.contains("shutdown nosave") || !self.dir.exists();
-        let next_reads = !self.has_log || command.contains("appendonly");
-        !(is_replaced && next_reads) && self.is_unread()
+        let keeps_log = self.has_log && !LOG_REWRITES.iter().any(|words| command.contains(words));
+        match self.state() {
+            FileState::Unchanged => false,
+            FileState::Read => keeps_log,
+            FileState::Unread => keeps_log || !is_replaced,
+        }
     }
 
-    /// Whether another program has written the file, and nothing has read it since.
-    fn is_unread(&self) -> bool {
+    fn state(&self) -> FileState {
         let mut buffer = [MaybeUninit::uninit(); 4096];
         let mut reader = inotify::Reader::new(&self.events, &mut buffer);
-        let mut is_unread = false;
+        let mut state = FileState::Unchanged;
         let mut own_rename = None;
         while let Ok(event) = reader.next() {
             let kind = event.events();
             if kind.contains(ReadFlags::QUEUE_OVERFLOW) {
-                return false;
+                return FileState::Unchanged;
             }
             let Some(file) = event.file_name() else { continue };
             if kind.contains(ReadFlags::MOVED_FROM) && file.to_bytes().starts_with(b"temp-") {
                 // The server saves by renaming temp-PID.rdb.
                 own_rename = Some(event.cookie());
             } else if file.to_bytes() == b"dump.rdb" && own_rename != Some(event.cookie()) {
-                is_unread = kind.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO);
+                if kind.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO) {
+                    state = FileState::Unread;
+                } else if state == FileState::Unread {
+                    state = FileState::Read;
+                }
             }
         }
-        is_unread
+        state
     }
 }
 
@@ -111,11 +128,19 @@ mod tests {
         for (has_log, command, is_ignored) in [
             (false, "redis-cli SHUTDOWN NOSAVE", false),
             (true, "redis-cli shutdown nosave", true),
+            (true, "rm -r appendonlydir; redis-cli shutdown nosave", true),
+            (true, "redis-cli config set appendonly no; redis-cli shutdown nosave", true),
+            (true, "redis-cli debug reload nosave", true),
+            (false, "redis-cli debug reload nosave", false),
+            (true, "redis-cli debug reload nosave; redis-cli bgrewriteaof", false),
             (true, "ln dump.rdb appendonly.aof; redis-cli shutdown nosave", false),
         ] {
             let dir = tempfile::tempdir().expect("a directory");
             let watch = FileWatch::new(dir.path().to_owned(), has_log).expect("it is watched");
             std::fs::write(dir.path().join("dump.rdb"), "").expect("written");
+            if command.contains("reload") {
+                std::fs::read(dir.path().join("dump.rdb")).expect("read");
+            }
             assert_eq!(watch.is_ignored(command), is_ignored, "{command}");
         }
     }
