@@ -6,6 +6,7 @@
 mod gzip;
 mod rdb;
 mod rewrites;
+mod sqlite;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -113,6 +114,9 @@ pub(super) async fn run(
     let first = output.beginning().await;
     if let Some(warning) = rdb::age_warning(&first, began_ms) {
         job.warn(&warning);
+    }
+    if let Some(warning) = sqlite::copy_warning(&first, &order.command) {
+        job.warn(warning);
     }
     if is_empty_mongo_archive(&first) {
         job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
