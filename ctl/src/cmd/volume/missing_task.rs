@@ -19,7 +19,7 @@ pub(super) fn hint(name: &str, volumes: &[Volume]) -> String {
          - if damaged files keep the task from starting, save them and start empty: `goatctl service scale {server} 0 && \
          goatctl volume export {name} damaged.tar && goatctl volume import {name} \"$(mktemp -d)\" --force && \
          goatctl service scale {server} 1`\n  \
-         - if the volume is gone, {}",
+         - if the volume is gone, so that `goatctl volume ls` shows it as missing, {}",
         way_without_volume(name, volumes)
     )
 }
