@@ -140,7 +140,7 @@ async fn clean_up_after(job: &Job<'_>, restic: &Restic<'_>, backup: &BackupOrder
     if is_locked(&error) {
         return restic.unlock().await.err().unwrap_or(error);
     }
-    if !is_full(&error) {
+    if !is_full(&error, restic.store()).await {
         return error;
     }
     job.note("deleting its data from the full store");

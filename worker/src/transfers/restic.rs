@@ -516,13 +516,19 @@ mod tests {
         assert!(!advises("the store /s has not answered for 600 s"));
     }
 
-    #[test]
-    fn a_full_temporary_directory_is_no_full_store() {
-        let is_full = |path: &str| {
-            process::is_full(&Error::permanent(format!("the store /s: write {path}: no space left on device")))
-        };
-        assert!(is_full("/s/data/1f/1f-tmp-14"));
-        assert!(!is_full("/tmp/restic-temp-pack-14"));
+    #[tokio::test]
+    async fn a_temporary_file_without_space_shows_a_full_store_only_on_its_own_disk() {
+        let near = tempfile::tempdir().expect("a directory");
+        let near = near.path().to_str().expect("it is UTF-8");
+        for (path, store, is_full) in [
+            ("/s/data/1f/1f-tmp-14", "/s", true),
+            ("/tmp/restic-temp-pack-14", near, true),
+            ("/tmp/restic-temp-pack-14", "/proc", false),
+            ("/tmp/restic-temp-pack-14", "s3:host/bucket", false),
+        ] {
+            let error = Error::permanent(format!("the store {store}: write {path}: no space left on device"));
+            assert_eq!(process::is_full(&error, store).await, is_full, "{path} {store}");
+        }
     }
 
     #[test]

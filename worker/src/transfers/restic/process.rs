@@ -4,6 +4,8 @@
 //! own machine can tell that its process has ended. So an abandoned restic is interrupted, and its lock removed from here.
 
 use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::future::OptionFuture;
@@ -77,9 +79,15 @@ pub(in crate::transfers) fn is_silent(error: &Error) -> bool {
 }
 
 /// Whether restic has failed for lack of space in the store. The errors of a dump command do not count.
-pub(in crate::transfers) fn is_full(error: &Error) -> bool {
+/// Those of a temporary file count if the store is a directory on the same disk.
+pub(in crate::transfers) async fn is_full(error: &Error, store: &str) -> bool {
     let text = error.text.to_lowercase();
-    text.starts_with("the store ") && !text.contains(TEMPORARY_PACK) && FULL.iter().any(|part| text.contains(part))
+    if !text.starts_with("the store ") || !FULL.iter().any(|part| text.contains(part)) {
+        return false;
+    }
+    let device = async |dir: PathBuf| tokio::fs::metadata(dir).await.ok().map(|found| found.dev());
+    !text.contains(TEMPORARY_PACK)
+        || (store.starts_with('/') && device(store.into()).await == device(std::env::temp_dir()).await)
 }
 
 pub(super) fn repository_in(environment: &[String]) -> &str {
