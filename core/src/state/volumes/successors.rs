@@ -82,7 +82,9 @@ impl State {
             return None;
         }
         let earlier = || self.tasks_of_slot(task.service, task.slot).rev().filter(|other| other.id != task.id);
-        if earlier().next().and_then(Task::failure_reason) == Some(FailureReason::DiskFull) {
+        // A successor may have failed long before the end of the task that it was to replace.
+        let previous = earlier().find(|other| other.handover.is_none() || task.handover.is_some());
+        if previous.and_then(Task::failure_reason) == Some(FailureReason::DiskFull) {
             return None;
         }
         let spec = self.spec_of(task)?;

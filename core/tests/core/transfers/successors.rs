@@ -50,6 +50,27 @@ fn a_task_runs_again_after_a_backup_on_a_paused_or_full_node() {
 }
 
 #[test]
+fn a_successor_that_has_lacked_space_does_not_prevent_a_later_restart() {
+    let mut leader = Leader::new();
+    leader.register(Registration::current(SOURCE.bits()));
+    leader.start(1, mounting("data", 1));
+    let task = leader.newest(DB, 1).id;
+    let mut leader = scheduled(leader, BackupMethod::Stop);
+    fill_disk(&mut leader);
+    follow_schedule(&mut leader, 1);
+    report(&mut leader, Ok(()));
+    leader.settle();
+    let successor = leader.newest(DB, 1).id;
+    assert_ne!(successor, task);
+    leader.fail(successor, "disk-full");
+    leader.run_workers();
+    leader.fail(task, "exit");
+    leader.settle_after(60_000);
+    leader.run_workers();
+    assert_eq!(leader.newest(DB, 1).state, TaskState::Running);
+}
+
+#[test]
 fn a_task_returns_to_a_paused_or_full_source_if_its_move_fails() {
     for change in [pause, fill_disk] {
         let mut leader = running(mounting("data", 1));
