@@ -14,7 +14,7 @@ use goat_tree_copy::Tree;
 use tokio::sync::{Notify, oneshot};
 
 use super::job::{Error, Job, blocking, life_of};
-use super::restic::process::{Process, is_full, is_locked, is_silent};
+use super::restic::process::{Process, is_full, is_locked, is_silent, with_temporary_remedy};
 use super::restic::snapshot::{DOUBTFUL_TAG, Origin, Snapshot, catalogue};
 use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
@@ -141,7 +141,7 @@ async fn clean_up_after(job: &Job<'_>, restic: &Restic<'_>, backup: &BackupOrder
         return restic.unlock().await.err().unwrap_or(error);
     }
     if !is_full(&error, restic.store()).await {
-        return error;
+        return with_temporary_remedy(error);
     }
     job.note("deleting its data from the full store");
     // Traffic must not stretch this limit.

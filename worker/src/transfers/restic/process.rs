@@ -90,6 +90,21 @@ pub(in crate::transfers) async fn is_full(error: &Error, store: &str) -> bool {
         || (store.starts_with('/') && device(store.into()).await == device(std::env::temp_dir()).await)
 }
 
+/// Names the node's temporary directory if restic could not write its file there.
+pub(in crate::transfers) fn with_temporary_remedy(error: Error) -> Error {
+    if !error.text.contains(TEMPORARY_PACK) {
+        return error;
+    }
+    let dir = std::env::temp_dir();
+    Error {
+        text: format!(
+            "restic cannot write in {dir:?} on the node; make room there, or set TMPDIR for the agent; {}",
+            error.text
+        ),
+        ..error
+    }
+}
+
 pub(super) fn repository_in(environment: &[String]) -> &str {
     environment.iter().find_map(|pair| pair.strip_prefix("RESTIC_REPOSITORY=")).unwrap_or_default()
 }
