@@ -152,7 +152,7 @@ async fn services_with_data(context: &CommandContext, transfer: &Transfer) -> Re
         for service in services.extract_if(.., |service| lost.services.contains(service)) {
             let Volume { name, node, .. } = lost;
             print_stderr(&format!(
-                "warning: {service} also needs {name}, which is on the lost node {node}; run `goatctl volume restore {name}`, which needs --force; if it has no backup, give up its data with `goatctl volume rm {name} --forget`"
+                "warning: {service} also needs {name}, which is on the lost node {node}; run `goatctl volume restore {name}`, which needs --force; if it has no backup, give up that copy with `goatctl volume rm {name} --node {node} --forget`"
             ));
         }
     }
