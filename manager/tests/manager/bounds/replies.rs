@@ -74,6 +74,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("ListTransfersReply", &["transfers"]),
     ("ListVolumesReply", &["volumes", "next"]),
     ("LockStatus", &["unconfirmed_managers"]),
+    ("LogServerCheck", &["problem"]),
     ("LogsWanted", &["stream_id", "task_id"]),
     ("LossPrediction", &["findings", "managers", "name", "nodes", "services"]),
     ("ManagerAddresses", &["addresses"]),
