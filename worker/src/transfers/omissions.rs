@@ -117,7 +117,7 @@ fn places_of<'a>(path: &'a Path, mounts: &'a Mounts, name: &'a str) -> impl Iter
     own.filter_map(move |(target, volume)| Some((Path::new(target), path.strip_prefix(&volume.subpath).ok()?)))
 }
 
-/// Returns the targets and names of the other volumes that are mounted below this one.
+/// Returns the other volumes that are mounted below this one, with their targets.
 fn nested_volumes<'a>(containers: &'a [Mounts], name: &str) -> BTreeSet<(&'a String, &'a MountedVolume)> {
     let mut nested = BTreeSet::new();
     for mounts in containers {

@@ -1,5 +1,7 @@
 //! Warns of the volumes that start empty, although a user may expect data: they have backups, or a transfer was to bring it.
 
+use std::collections::BTreeSet;
+
 use goat_core::model::ServiceSpec;
 use goat_core::model::volume::local_mounts;
 
@@ -19,10 +21,8 @@ pub(super) async fn warn(
     found: &[Found],
     saved: &[String],
 ) -> Result<Arrivals, Failure> {
-    let mut names = Vec::from_iter(specs.iter().flat_map(|spec| local_mounts(spec)).map(|mount| &mount.source));
+    let mut names = BTreeSet::from_iter(specs.iter().flat_map(|spec| local_mounts(spec)).map(|mount| &mount.source));
     names.retain(|name| found.iter().all(|it| it.name != **name));
-    names.sort();
-    names.dedup();
     if names.is_empty() {
         return Ok(Arrivals::default());
     }
