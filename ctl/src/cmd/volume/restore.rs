@@ -19,6 +19,7 @@ use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
 use crate::cmd::restore::current_services;
+use crate::cmd::second_writers::present_specs;
 use crate::cmd::unfinished_updates;
 use crate::command_context::CommandContext;
 use crate::compose::other_volume_name;
@@ -154,8 +155,7 @@ async fn start(
     if request.force && request.load_command.is_empty() {
         let replaced = target_of(&request);
         if request.node.is_empty() {
-            let services = current_services(context).await?;
-            split::check(services.iter().filter(|it| !it.removed).map(|it| &it.spec), volumes, replaced)?;
+            split::check(&present_specs(&context.client).await?, volumes, replaced)?;
         }
         set_aside::confirm_replacement(volumes, std::slice::from_ref(replaced), &request.node)?;
         if volumes.iter().any(|copy| copy.name == *replaced && is_lost(copy)) {

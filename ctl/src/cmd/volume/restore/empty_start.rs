@@ -11,6 +11,7 @@ use crate::cli::ConvergeFlags;
 use crate::client::{Client, Control, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
 use crate::cmd::restore::current_services;
+use crate::cmd::second_writers::present_specs;
 use crate::cmd::volume::steps;
 use crate::cmd::volume::stores::Listings;
 use crate::cmd::volume::transfer::{self, is_lost};
@@ -170,10 +171,10 @@ pub(super) async fn check_nodes_have_dump(
     listings: &Listings,
     id: &str,
 ) -> Result<(), Failure> {
-    let services = current_services(context).await?;
-    let users = || services.iter().filter(|it| !it.removed && lost.services.contains(&it.spec.name));
+    let mut users = present_specs(&context.client).await?;
+    users.retain(|spec| lost.services.contains(&spec.name));
     let (having, mut lacking) = listings.nodes_by_backup(id);
-    lacking.retain(|node| node.availability == "active" && users().all(|it| allows(&it.spec, node)));
+    lacking.retain(|node| node.availability == "active" && users.iter().all(|spec| allows(spec, node)));
     if lacking.is_empty() {
         return Ok(());
     }

@@ -8,17 +8,13 @@ use crate::cmd::changed_mounts::has_tasks;
 use crate::exit::Failure;
 
 /// The restore would replace the returned data, and the service would still not start.
-pub(super) fn check<'a>(
-    specs: impl Iterator<Item = &'a ServiceSpec>,
-    volumes: &[Volume],
-    name: &str,
-) -> Result<(), Failure> {
+pub(super) fn check(specs: &[ServiceSpec], volumes: &[Volume], name: &str) -> Result<(), Failure> {
     let home_of = |name: &str| {
         let mut used = volumes.iter().filter(|it| it.name == name && !it.is_spare);
         used.next().filter(|first| first.node_state == "ready" && used.next().is_none())
     };
     let Some(Volume { node, node_id, .. }) = home_of(name) else { return Ok(()) };
-    for spec in specs.filter(|spec| has_tasks(spec) && binding_mounts(spec).any(|mount| mount.source == name)) {
+    for spec in specs.iter().filter(|spec| has_tasks(spec) && binding_mounts(spec).any(|mount| mount.source == name)) {
         let mut others = binding_mounts(spec).filter_map(|mount| home_of(&mount.source));
         let Some(Volume { name: other, node: target, .. }) = others.find(|it| it.node_id != *node_id) else { continue };
         return Err(Failure::failed(format!(
