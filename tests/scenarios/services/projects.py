@@ -85,6 +85,14 @@ def test_a_snapshot_restores_contents_whose_names_were_used_again(cluster: Clust
     expect(cluster.goatctl(*restore), "nothing to do")
 
 
+def test_a_task_in_an_internal_network_reaches_services_by_name(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "inner")
+    server = service(script="mkdir /www; echo page >/www/index.html; exec busybox httpd -f -h /www", stop_grace_period="0s")
+    project.write({"web": server, "client": service(user="1000")}, networks={"default": {"internal": True}})
+    project.apply()
+    wait_until("the page is fetched by name", lambda: project.inside("client", "busybox wget -qO- http://web/") == "page")
+
+
 def with_backups(project: Project, backup: object) -> None:
     volume = {} if backup is None else {"x-goat": {"backup": backup}}
     secrets = {"password": {"content": "secret"}}

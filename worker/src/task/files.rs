@@ -3,6 +3,7 @@
 //! ```text
 //! /dev/shm/goat-NODE/TASK/0, 1, ...     in the order of the spec; mounted read-only into the container
 //! /dev/shm/goat-NODE/TASK/permit        without it, the container of a leased task cannot start
+//! /dev/shm/goat-NODE/TASK/resolv.conf   for a task whose networks are all internal
 //! /dev/shm/goat-NODE/api/docker.sock    the cluster's Docker API
 //! /dev/shm/goat-NODE/proxy/             the files of the HTTP proxy
 //! ```

@@ -1,5 +1,5 @@
 //! Requests to echo from inside a network namespace, each on a new connection and without a retry. A name is looked up for
-//! each request, through the resolver that Docker gives the container.
+//! each request, through the first server in the container's resolv.conf.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -20,7 +20,7 @@ use crate::Error;
 
 /// TCP repeats a lost SYN after a second, so a request that takes longer counts as failed.
 const TIMEOUT: Duration = Duration::from_millis(950);
-const DOCKER_RESOLVER: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 0, 0, 11), 53);
+const DNS_PORT: u16 = 53;
 /// Requests per second of one thread.
 const THREAD_RATE: u32 = 125;
 /// Above all ports on which the drills listen.
@@ -82,20 +82,28 @@ async fn join<T>(thread: JoinHandle<io::Result<T>>) -> Result<T, Error> {
     result.map_err(|source| Error::Io { what: "cannot send requests from a network namespace".into(), source })
 }
 
+/// `namespace` is `/proc/PID/ns/net` of a container's process.
+fn first_server(namespace: &Path) -> io::Result<Ipv4Addr> {
+    let process = namespace.ancestors().nth(2).unwrap_or(namespace);
+    let text = std::fs::read_to_string(process.join("root/etc/resolv.conf"))?;
+    let first = text.lines().find_map(|line| line.strip_prefix("nameserver ")?.parse().ok());
+    first.ok_or_else(|| io::Error::other("the container has no DNS server"))
+}
+
 /// Returns the code of the reply, and the data of its records.
-fn query(name: &str, kind: TYPE) -> io::Result<(RCODE, Vec<RData<'static>>)> {
+fn query(route: &Route, kind: TYPE) -> io::Result<(RCODE, Vec<RData<'static>>)> {
     let mut query = Packet::new_query(rand::random());
-    query.questions.push(Question::new(Name::new_unchecked(name), kind.into(), CLASS::IN.into(), false));
+    query.questions.push(Question::new(Name::new_unchecked(&route.host), kind.into(), CLASS::IN.into(), false));
     let (socket, mut buffer) = (UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?, [0; 1_500]);
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send_to(&query.build_bytes_vec().map_err(io::Error::other)?, DOCKER_RESOLVER)?;
+    socket.send_to(&query.build_bytes_vec().map_err(io::Error::other)?, (first_server(&route.namespace)?, DNS_PORT))?;
     let length = socket.recv(&mut buffer)?;
     let reply = Packet::parse(&buffer[..length]).map_err(io::Error::other)?;
     Ok((reply.rcode(), reply.answers.into_iter().map(|record| record.rdata.into_owned()).collect()))
 }
 
-fn look_up(name: &str) -> io::Result<Vec<Ipv4Addr>> {
-    let records = query(name, TYPE::A)?.1.into_iter();
+fn look_up(route: &Route) -> io::Result<Vec<Ipv4Addr>> {
+    let records = query(route, TYPE::A)?.1.into_iter();
     Ok(records.filter_map(|data| if let RData::A(a) = data { Some(a.address.into()) } else { None }).collect())
 }
 
@@ -103,11 +111,9 @@ impl Route {
     fn request(&self, ports: &ClientPorts) -> io::Result<serde_json::Value> {
         let address: IpAddr = match self.host.parse() {
             Ok(address) => address,
-            Err(_) => look_up(&self.host)?
-                .into_iter()
-                .next()
-                .ok_or_else(|| io::Error::other("the name has no address"))?
-                .into(),
+            Err(_) => {
+                look_up(self)?.into_iter().next().ok_or_else(|| io::Error::other("the name has no address"))?.into()
+            }
         };
         let mut stream = ports.connect(SocketAddr::from((address, self.port)))?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -141,15 +147,15 @@ impl Route {
 
     /// Returns the code of the reply to a query for the host, and the data of its records.
     pub async fn records(&self, kind: TYPE) -> Result<(RCODE, Vec<RData<'static>>), Error> {
-        let name = self.host.clone();
-        let reply = join(in_namespace(&self.namespace, move || query(&name, kind))).await?;
+        let route = self.clone();
+        let reply = join(in_namespace(&self.namespace, move || query(&route, kind))).await?;
         reply.map_err(|source| Error::Io { what: format!("cannot look up {}", self.host), source })
     }
 
     /// Returns the addresses of the host; none if the lookup fails.
     pub async fn addresses(&self) -> Result<Vec<Ipv4Addr>, Error> {
-        let name = self.host.clone();
-        join(in_namespace(&self.namespace, move || look_up(&name).unwrap_or_default())).await
+        let route = self.clone();
+        join(in_namespace(&self.namespace, move || look_up(&route).unwrap_or_default())).await
     }
 }
 

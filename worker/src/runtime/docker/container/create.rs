@@ -10,7 +10,9 @@ use goat_core::model::{HealthCheck, HealthProbe, ProbeRequest};
 use tracing::warn;
 
 use super::fill::Fill;
-use super::{agent_mounts, followers, inspect, log_server, permit, ports, resume, seeds, subpaths, volume_owners};
+use super::{
+    agent_mounts, followers, inspect, log_server, permit, ports, resolver, resume, seeds, subpaths, volume_owners,
+};
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::timeouts;
@@ -85,7 +87,18 @@ async fn configure(runtime: &DockerRuntime, request: &StartRequest) -> Result<Co
     if let Some(socket) = request.cluster_api {
         agent_mounts::replace_docker_socket(host, &socket.path(request.node_id), &runtime.socket);
     }
-    if !request.spec.files.is_empty() && daemon_info(runtime).await?.has_selinux {
+    let mut has_files = !request.spec.files.is_empty();
+    if let Some(server) = resolver::server_in_internal_network(request, host)
+        && !daemon_info(runtime).await?.forwards_internal_queries
+    {
+        match resolver::mount(request, server, host) {
+            Ok(()) => has_files = true,
+            Err(error) => {
+                warn!(task_id = %request.meta.task, %error, "a task may resolve no names; its resolv.conf was not written")
+            }
+        }
+    }
+    if has_files && daemon_info(runtime).await?.has_selinux {
         agent_mounts::relabel_files(host, request.node_id);
     }
     Ok(body)
@@ -99,7 +112,7 @@ async fn create_named(
 ) -> Result<String, DockerError> {
     let body = configure(runtime, request).await.map_err(DockerError::Classified)?;
     let client = runtime.client().map_err(DockerError::Classified)?.with_timeout(timeouts::UNLIMITED);
-    let create = async |body| {
+    let create_as_given = async |body| {
         let options = query::CreateContainerOptionsBuilder::default().name(name).build();
         let create = async {
             match fill.cloned() {
@@ -109,6 +122,13 @@ async fn create_named(
         };
         let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await.map_err(DockerError::Classified)?;
         created.map_err(DockerError::from)
+    };
+    let create = async |body: ContainerCreateBody| match create_as_given(body.clone()).await {
+        Err(DockerError::Response { message, .. }) if message.contains(&*resolver::path(request).to_string_lossy()) => {
+            warn!(task_id = %request.meta.task, error = message, "a task may resolve no names; Docker must see the agent's /dev/shm");
+            create_as_given(resolver::without_mount(body)).await
+        }
+        created => created,
     };
     let without_permit = |error: &dyn std::fmt::Display| {
         warn!(task_id = %request.meta.task, %error, "a leased task gets no permit; Docker must see the agent's /dev/shm");

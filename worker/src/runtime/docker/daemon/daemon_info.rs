@@ -19,6 +19,8 @@ pub(crate) struct DaemonInfo {
     /// Whether the daemon runs without root privileges, in a user namespace and a network namespace of its own.
     pub is_rootless: bool,
     pub has_selinux: bool,
+    /// Whether a container whose networks are all internal surely reaches the DNS server that it was given.
+    pub forwards_internal_queries: bool,
 }
 
 impl DaemonInfo {
@@ -28,14 +30,19 @@ impl DaemonInfo {
             cpus: info.ncpu.and_then(|cpus| u64::try_from(cpus).ok()).filter(|cpus| *cpus > 0),
             is_rootless: has(ROOTLESS),
             has_selinux: has("name=selinux"),
+            forwards_internal_queries: !is_before(info.server_version.as_deref().unwrap_or_default(), [26, 1, 3]),
         }
     }
 }
 
 /// Whether a release can deadlock when two containers end at the same time (moby/moby#46661).
 pub(crate) fn can_deadlock(release: &str) -> bool {
+    is_before(release, [20, 10, 27])
+}
+
+fn is_before(release: &str, other: [u32; 3]) -> bool {
     let numbers: Vec<u32> = release.split(['.', '+', '-']).map_while(|number| number.parse().ok()).collect();
-    numbers.len() >= 3 && numbers[..] < [20, 10, 27][..]
+    numbers.len() >= 3 && numbers[..] < other[..]
 }
 
 /// Asks the daemon until it has answered once.
@@ -78,17 +85,27 @@ mod tests {
     }
 
     #[test]
+    fn releases_before_26_1_3_may_drop_queries_from_internal_networks() {
+        let forwards = |release: &str| {
+            let info = SystemInfo { server_version: Some(release.into()), ..SystemInfo::default() };
+            DaemonInfo::read(&info).forwards_internal_queries
+        };
+        assert_eq!(["20.10.24+dfsg1", "26.1.2", "26.1.5+dfsg1", "28.0.0"].map(forwards), [false, false, true, true]);
+    }
+
+    #[test]
     fn a_rootless_daemon_is_recognized_by_its_security_options() {
         let read = |options: &[&str]| {
             let security_options = Some(options.iter().map(|option| (*option).to_owned()).collect());
             DaemonInfo::read(&SystemInfo { ncpu: Some(2), security_options, ..SystemInfo::default() })
         };
-        let rootful = DaemonInfo { cpus: Some(2), is_rootless: false, has_selinux: false };
+        let rootful =
+            DaemonInfo { cpus: Some(2), is_rootless: false, has_selinux: false, forwards_internal_queries: true };
         assert_eq!(read(&["name=apparmor", "name=seccomp,profile=default"]), rootful);
         assert!(read(&["name=seccomp,profile=default", "name=rootless", "name=cgroupns"]).is_rootless);
         assert_eq!(
             DaemonInfo::read(&SystemInfo::default()),
-            DaemonInfo { cpus: None, is_rootless: false, has_selinux: false }
+            DaemonInfo { cpus: None, is_rootless: false, has_selinux: false, forwards_internal_queries: true }
         );
     }
 }
