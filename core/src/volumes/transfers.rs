@@ -85,7 +85,9 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
             (placed, _) => placed,
         };
         if let Err(counts) = placed {
-            let reason = counts.iter().find(|count| count.filter != "volume").map_or("", |count| &count.text);
+            // All other nodes lack the volumes, so that filter is the reason only if there is no other.
+            let own = counts.iter().find(|count| count.filter != "volume").or(counts.first());
+            let reason = own.map_or("", |count| &count.text);
             return Err(format!(
                 "{name} cannot run on {}, which is among the nodes that are rejected: {reason}{}",
                 node.name,
