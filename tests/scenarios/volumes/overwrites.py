@@ -74,7 +74,9 @@ def test_force_replaces_the_volume_of_another_program_only_on_a_named_node(clust
 
 def test_a_volume_that_contains_a_store_is_neither_restored_nor_removed(cluster: Cluster) -> None:
     create_database(cluster)
-    cluster.goatctl(*backup(cluster.files("data"), *DUMP))
+    saved = cluster.attempt(*backup(cluster.files("data"), *DUMP))
+    assert saved.returncode == 0, saved.stderr
+    expect(saved.stdout + saved.stderr, "the store is inside data")
     cluster.remove_services()
     expect(cluster.refusal("volume", "rm", "data"), "contains the store")
     (cluster.root / "empty").mkdir()

@@ -35,6 +35,12 @@ pub(crate) async fn find_loss(
     }))
 }
 
+/// Whether a store is among the files of a volume.
+pub(crate) async fn is_inside(store: &str, dir: &Path) -> bool {
+    let resolved = resolve(&[store.to_owned()]).await;
+    dir.canonicalize().is_ok_and(|dir| resolved.iter().any(|store| store.starts_with(&dir)))
+}
+
 /// Returns the paths that exist on this node, without links.
 async fn resolve(stores: &[String]) -> Vec<PathBuf> {
     let mut running = FuturesUnordered::new();

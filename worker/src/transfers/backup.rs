@@ -22,6 +22,7 @@ use super::{
     dump, file_leases, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, stopped_tasks,
     substitutes,
 };
+use crate::runtime::stores;
 
 /// Time without progress after which a backup is given up: while tasks are stopped or paused, and during a dump.
 const HOLD_STALL: Duration = Duration::from_secs(120);
@@ -78,6 +79,7 @@ pub(super) async fn run(
                 image_volumes::warn_of_files_around(job, name, &users).await;
             }
             open_store(job, &restic, order, backup, name, &origin).await?;
+            warn_of_inner_store(job, restic.store(), name).await;
             if method == BackupMethod::Stop {
                 job.machine.pin(name, job.id).await;
             }
@@ -212,6 +214,16 @@ async fn check_is_restorable(job: &Job<'_>, name: &str) -> Result<(), Error> {
             path.to_string_lossy().escape_debug().to_string()
         ))),
         None => Ok(()),
+    }
+}
+
+async fn warn_of_inner_store(job: &Job<'_>, store: &str, name: &str) {
+    if let Ok(Some(dir)) = job.machine.files_of(name).await
+        && stores::is_inside(store, &dir).await
+    {
+        job.warn(&format!(
+            "the store is inside {name}, so its backups are lost with that volume, and cannot replace its files; name another with --store"
+        ));
     }
 }
 
