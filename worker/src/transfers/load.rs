@@ -65,7 +65,11 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     job.machine.record_new_data(order, name, own_life).await;
     job.note("loading the dump");
     pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
-    if watch.is_some_and(|watch| watch.is_ignored(&order.command.join(" "))) {
+    let outcome = watch.map(|watch| watch.outcome(&order.command.join(" ")));
+    if outcome == Some(redis::Outcome::Unconfirmed) {
+        job.warn("the load has written dump.rdb, and GOAT cannot see whether the next server reads it; check `redis-cli dbsize` after its start");
+    }
+    if outcome == Some(redis::Outcome::Ignored) {
         return Err(Error::permanent(format!(
             "the load has written dump.rdb, but the server ignores that file, now or at its next start; follow \
              \"Bring back a dump of Redis\" in docs/backups.md, since with appendonly an import of that file alone empties {name}; back up such a server with --stop"

@@ -24,6 +24,17 @@ enum FileState {
     Read,
 }
 
+/// The fate of a dump.rdb that a load may have written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// The command has not written the file, or a server without an append-only file has read it since.
+    Unsuspicious,
+    /// Only the words of the command suggest that the next server gets the data.
+    Unconfirmed,
+    /// The data does not reach this server and the next one.
+    Ignored,
+}
+
 #[derive(Debug)]
 pub(super) struct FileWatch {
     events: OwnedFd,
@@ -62,16 +73,17 @@ impl FileWatch {
         Ok(Self { events, dir, has_log })
     }
 
-    /// Whether the command has written the file, and its data does not reach this server and the next one.
-    pub fn is_ignored(&self, command: &str) -> bool {
+    pub fn outcome(&self, command: &str) -> Outcome {
         let command = command.to_lowercase();
         // A command may stop the server after its own end.
         let is_replaced = command.contains("shutdown nosave") || !self.dir.exists();
         let keeps_log = self.has_log && !LOG_REWRITES.iter().any(|words| command.contains(words));
         match self.state() {
-            FileState::Unchanged => false,
-            FileState::Read => keeps_log,
-            FileState::Unread => keeps_log || !is_replaced,
+            FileState::Unchanged => Outcome::Unsuspicious,
+            FileState::Read if !self.has_log => Outcome::Unsuspicious,
+            FileState::Unread if !is_replaced => Outcome::Ignored,
+            FileState::Read | FileState::Unread if keeps_log => Outcome::Ignored,
+            FileState::Read | FileState::Unread => Outcome::Unconfirmed,
         }
     }
 
@@ -119,21 +131,21 @@ mod tests {
             let watch = FileWatch::new(dir.path().to_owned(), false).expect("it is watched");
             let status = std::process::Command::new("sh").args(["-c", script]).current_dir(dir.path()).status();
             assert!(status.expect("sh runs").success());
-            assert_eq!(watch.is_ignored(script), is_ignored, "{script}");
+            assert_eq!(watch.outcome(script) == Outcome::Ignored, is_ignored, "{script}");
         }
     }
 
     #[test]
     fn the_next_server_reads_the_file_only_without_an_append_only_file() {
-        for (has_log, command, is_ignored) in [
-            (false, "redis-cli SHUTDOWN NOSAVE", false),
-            (true, "redis-cli shutdown nosave", true),
-            (true, "rm -r appendonlydir; redis-cli shutdown nosave", true),
-            (true, "redis-cli config set appendonly no; redis-cli shutdown nosave", true),
-            (true, "redis-cli debug reload nosave", true),
-            (false, "redis-cli debug reload nosave", false),
-            (true, "redis-cli debug reload nosave; redis-cli bgrewriteaof", false),
-            (true, "ln dump.rdb appendonly.aof; redis-cli shutdown nosave", false),
+        for (has_log, command, outcome) in [
+            (false, "redis-cli SHUTDOWN NOSAVE", Outcome::Unconfirmed),
+            (true, "redis-cli shutdown nosave", Outcome::Ignored),
+            (true, "rm -r appendonlydir; redis-cli shutdown nosave", Outcome::Ignored),
+            (true, "redis-cli config set appendonly no; redis-cli shutdown nosave", Outcome::Ignored),
+            (true, "redis-cli debug reload nosave", Outcome::Ignored),
+            (false, "redis-cli debug reload nosave", Outcome::Unsuspicious),
+            (true, "redis-cli debug reload nosave; redis-cli bgrewriteaof", Outcome::Unconfirmed),
+            (true, "ln dump.rdb appendonly.aof; redis-cli shutdown nosave", Outcome::Unconfirmed),
         ] {
             let dir = tempfile::tempdir().expect("a directory");
             let watch = FileWatch::new(dir.path().to_owned(), has_log).expect("it is watched");
@@ -141,7 +153,7 @@ mod tests {
             if command.contains("reload") {
                 std::fs::read(dir.path().join("dump.rdb")).expect("read");
             }
-            assert_eq!(watch.is_ignored(command), is_ignored, "{command}");
+            assert_eq!(watch.outcome(command), outcome, "{command}");
         }
     }
 }
