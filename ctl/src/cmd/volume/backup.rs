@@ -338,7 +338,9 @@ pub async fn list(
     flags: StoreFlags,
 ) -> Result<(), Failure> {
     let known = stored_settings(&context.client, name).await?;
-    let backups = stores::read(&context.client, name, node, store_of(flags, known.store, name)?).await?.backups();
+    let listings = stores::read(&context.client, name, node, store_of(flags, known.store, name)?).await?;
+    listings.note_failures();
+    let backups = listings.backups();
     if backups.is_empty() && known.method.is_empty() {
         let hint = "the store has no backup with that name either; the volume of a stack is named STACK_KEY";
         named(context.client.list_volumes().await?, name, None).map_err(|failure| failure.with_hint(hint))?;

@@ -7,23 +7,34 @@ use goat_proto::v1::{Backup, BackupStore, ListBackupsRequest, Node};
 
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::node::has_docker;
-use crate::exit::Failure;
+use crate::exit::{Failure, print_stderr};
 
 /// The number of nodes that are asked for the directories of a volume without a ready node.
 const MAX_READERS: usize = 16;
 
-/// The backups that each of the asked nodes has listed. One that has failed has none.
 #[derive(Debug, Default)]
-pub(super) struct Listings(Vec<(Node, Vec<Backup>)>);
+pub(super) struct Listings {
+    /// The backups that each of the asked nodes has listed. One that has failed has none.
+    by_node: Vec<(Node, Vec<Backup>)>,
+    /// The names of the nodes that have failed, with their errors.
+    failures: Vec<(String, Failure)>,
+}
 
 impl Listings {
+    /// Says that the list may lack the backups in the directories of some nodes.
+    pub(super) fn note_failures(&self) {
+        for (node, failure) in &self.failures {
+            print_stderr(&format!("note: the list has nothing from {node}: {}", failure.message));
+        }
+    }
+
     /// Returns each backup once, oldest first.
     pub(super) fn backups(&self) -> Vec<Backup> {
         let mut seen = BTreeSet::new();
-        let all = self.0.iter().flat_map(|(_, backups)| backups);
+        let all = self.by_node.iter().flat_map(|(_, backups)| backups);
         let mut backups: Vec<Backup> = all.filter(|it| seen.insert(&it.id)).cloned().collect();
         // The order of a node also allows for a clock that was wrong.
-        if let Some((_, whole)) = self.0.iter().find(|(_, own)| own.len() == backups.len()) {
+        if let Some((_, whole)) = self.by_node.iter().find(|(_, own)| own.len() == backups.len()) {
             return whole.clone();
         }
         backups.sort_by_key(|it| it.time.parse::<jiff::Timestamp>().ok());
@@ -33,7 +44,8 @@ impl Listings {
     /// Returns the nodes that have listed a backup, and those that have not.
     pub(super) fn nodes_by_backup(&self, id: &str) -> (Vec<&Node>, Vec<&Node>) {
         let nodes = |has_it: bool| {
-            let fitting = self.0.iter().filter(move |(_, backups)| backups.iter().any(|it| it.id == id) == has_it);
+            let fitting =
+                self.by_node.iter().filter(move |(_, backups)| backups.iter().any(|it| it.id == id) == has_it);
             fitting.map(|(node, _)| node).collect()
         };
         (nodes(true), nodes(false))
@@ -60,8 +72,15 @@ pub(super) async fn read(
         let first = answers.drain(..).find_map(Result::err);
         return Err(first.unwrap_or_else(|| Failure::failed("no node with Docker is ready to read the store")));
     }
-    let backups = answers.into_iter().map(|answer| answer.map(|list| list.backups).unwrap_or_default());
-    Ok(Listings(readers.into_iter().zip(backups).collect()))
+    let mut listings = Listings::default();
+    for (node, answer) in readers.into_iter().zip(answers) {
+        let list = answer.unwrap_or_else(|failure| {
+            listings.failures.push((node.name.clone(), failure));
+            Default::default()
+        });
+        listings.by_node.push((node, list.backups));
+    }
+    Ok(listings)
 }
 
 /// Returns the node of a volume if it is ready. Otherwise any node can read a server, and several are needed for a directory.
@@ -89,7 +108,7 @@ mod tests {
                 |at: &u8| Backup { id: at.to_string(), time: format!("1970-01-01T00:00:0{at}Z"), ..Backup::default() };
             (Node { name: node.into(), ..Node::default() }, seconds.iter().map(backup).collect())
         };
-        let listings = Listings(vec![listing("a", &[1, 3]), listing("b", &[1, 2])]);
+        let listings = Listings { by_node: vec![listing("a", &[1, 3]), listing("b", &[1, 2])], failures: Vec::new() };
         assert_eq!(Vec::from_iter(listings.backups().into_iter().map(|it| it.id)), ["1", "2", "3"]);
         let (having, lacking) = listings.nodes_by_backup("3");
         assert_eq!(
