@@ -23,17 +23,16 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         let (Some(project), Some(key)) = (own_labels.get(PROJECT_LABEL), own_labels.get(SERVICE_LABEL)) else {
             continue;
         };
-        // The name of a task's service may have other separators.
-        let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
-        let is_same_service = plain(&request.meta.service) == plain(&format!("{project}-{key}"));
-        if !is_same_service || own_labels.contains_key(labels::NODE) {
+        if own_labels.contains_key(labels::NODE) {
             continue;
         }
         for source in exclusive_mounts(&request.spec).map(|mount| request.source_of(mount)) {
             let writes = |it: &MountPoint| {
                 it.rw != Some(false) && [it.name.as_ref(), it.source.as_ref()].contains(&Some(&source))
             };
-            if container.mounts.iter().flatten().any(writes) {
+            if container.mounts.iter().flatten().any(writes)
+                && is_successor(&request.meta.service, project, key, &source)
+            {
                 let name = container.names.iter().flatten().next().map_or("", |name| name.trim_start_matches('/'));
                 return Err(Error::Unreachable {
                     problem: format!(
@@ -45,4 +44,33 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
         }
     }
     Ok(())
+}
+
+/// Whether a service that mounts `source` takes the place of the service `key` of a project.
+fn is_successor(service: &str, project: &str, key: &str, source: &str) -> bool {
+    let plain = |name: &str| name.to_lowercase().replace(['_', '.'], "-");
+    let service = plain(service);
+    let Some(stack) = service.strip_suffix(&format!("-{}", plain(key))) else { return false };
+    // Compose leaves out the characters of a directory's name for which a stack has a dash.
+    let letters = |name: &str| name.to_lowercase().replace(|it: char| !it.is_ascii_alphanumeric(), "");
+    // A stack of another name can take over the project's own volume.
+    letters(stack) == letters(project) || source.starts_with(&format!("{project}_"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_succeeds_that_of_its_key_in_its_project_or_in_that_of_its_volume() {
+        for (service, project, key, source, expected) in [
+            ("my-shop-main-db", "my_shop", "main_db", "/srv/db", true),
+            ("example-com-db", "examplecom", "db", "/srv/db", true),
+            ("production-db", "shop", "db", "shop_rows", true),
+            ("shop-worker", "shop", "web", "shop_uploads", false),
+            ("blog-web", "shop", "web", "uploads", false),
+        ] {
+            assert_eq!(is_successor(service, project, key, source), expected, "{service}");
+        }
+    }
 }
