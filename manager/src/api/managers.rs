@@ -24,7 +24,10 @@ pub(super) async fn set_role(control: &Control, request: v1::SetManagerRequest) 
     let voters: Vec<_> = peers.iter().filter(|peer| becomes(peer)).collect();
     let reached = voters.iter().filter(|peer| peer.reachable).count();
     let loses_quorum = standing != ManagerRole::Voter && !voters.is_empty() && !is_quorum(reached, voters.len());
-    if loses_quorum && !request.force {
+    // Two managers that have joined and never run would otherwise each keep the other one from being removed.
+    let is_absent_without_vote = peers.iter().any(|peer| peer.id == manager.id && !peer.reachable)
+        && group.members().iter().all(|it| it.id != manager.id || !it.is_voter);
+    if loses_quorum && !is_absent_without_vote && !request.force {
         let missing: Vec<_> = voters.iter().filter(|peer| !peer.reachable).map(|peer| peer.name.as_str()).collect();
         return Err(Status::failed_precondition(format!(
             "without {}, only {reached} of {} voting managers would be reachable (not {}), and the cluster could not \

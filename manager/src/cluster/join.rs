@@ -2,7 +2,7 @@
 //! manager takes part as soon as it runs.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -13,6 +13,7 @@ use goat_proto::v1::identity_client::IdentityClient;
 use goat_proto::v1::{JoinManagerReply, JoinManagerRequest};
 use goat_tls::credentials::CertificateRequest;
 use goat_tls::{Connector, JoinToken, Network, Role, Transport};
+use nix::unistd::AccessFlags;
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
@@ -89,6 +90,7 @@ pub async fn join_cluster_over(
     network: Network,
 ) -> anyhow::Result<(ClusterId, u64)> {
     goat_raft_store::check_uninitialized(&manager.data_dir)?;
+    check_is_writable(&manager.data_dir)?;
     let connector = match token {
         Some(token) if token.role != Role::Manager => {
             anyhow::bail!("this join token is for a {}; get one with `goatctl cluster join-token manager`", token.role)
@@ -116,6 +118,15 @@ pub async fn join_cluster_over(
         credentials.save(&security::path(&manager.data_dir))?;
     }
     Ok((cluster, reply.id))
+}
+
+/// A join that fails after the cluster has accepted it has used up the manager's name.
+fn check_is_writable(data_dir: &Path) -> anyhow::Result<()> {
+    let path = std::path::absolute(data_dir)?;
+    let existing = path.ancestors().find(|dir| dir.exists()).unwrap_or(&path);
+    nix::unistd::access(existing, AccessFlags::W_OK | AccessFlags::X_OK).with_context(|| {
+        format!("cannot write {}; create {} for this user first", existing.display(), data_dir.display())
+    })
 }
 
 /// Tries the managers in turn, with one request id, until one of them accepts or refuses the request.

@@ -161,6 +161,22 @@ async fn removing_the_last_manager_or_one_needed_for_the_quorum_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failed_join_leaves_its_name_free_and_managers_that_never_ran_can_be_removed() {
+    let cluster = Cluster::of(1, 16, &[]);
+    let dir = tempfile::tempdir().expect("the directory is writable");
+    let join = |name: &str, address: &str, path: &str| {
+        prepare(&["join", &cluster.managers[0].address], name, address, &dir.path().join(path))
+    };
+    std::fs::write(dir.path().join("file"), "").expect("the directory is writable");
+    assert_exit(join("m2", "127.84.16.2:7700", "file/m2"), 1, &["cannot write"]);
+    assert_exit(join("m2", "127.84.16.2:7700", "m2"), 0, &[]);
+    assert_exit(join("m3", "127.84.16.3:7700", "m3"), 0, &[]);
+    for name in ["m2", "m3"] {
+        cluster.set_role(0, name, "removed", false).await.expect("it has no vote");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn swapped_data_directories_harm_neither_cluster() {
     let mut home = Cluster::of(3, 14, &[]);
     let mut away = Cluster::of(3, 15, &[]);
