@@ -105,9 +105,10 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     let may_overwrite = order.overwrites && !order.spared_volumes.iter().any(|spared| spared == name);
     // The managers have checked the copies that they know.
     if !may_overwrite && present.transfer != Some(job.id) {
+        let node = job.machine.identity.node_id();
         return Err(Error::permanent(format!(
             "the target has a volume {name} already, of another program or cluster; it may have other data, which `goatctl \
-             volume export {name} FILE.tar --node NODE` saves; --force replaces its data if --to names the node"
+             volume export {name} FILE.tar --node {node}` saves; a move, a restore or an import with `--force --to {node}` replaces its data"
         )));
     }
     if present.has_lost_dir() {
