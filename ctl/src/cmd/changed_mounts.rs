@@ -367,8 +367,8 @@ fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLos
     let first = "to keep the data, stop its clients and let the server save its memory, as with `redis-cli save`; then";
     let remedy = if is_local_volume(mount, after) {
         format!(
-            "{first} run `goatctl cp {name}.1:{path} ./{source}` where ./{source} does not exist yet, and `goatctl volume import \
-             {source} ./{source} --owner UID:GID --to NODE` as an admin, with the user and the node of that task; if the volume {source} exists \
+            "{first} run `goatctl cp {name}.1:{path} ~/{source}` where ~/{source} does not exist yet, and `goatctl volume import \
+             {source} ~/{source} --owner UID:GID --to NODE` as an admin, with the user and the node of that task; if the volume {source} exists \
              already, use a new name there and in the mount, or return to its own data with --force"
         )
     } else {

@@ -314,7 +314,7 @@ def test_the_volume_of_an_image_gets_a_name_without_losing_its_data(cluster: Clu
     project.write({"db": service(image="declaring", environment={"CHANGED": "1"})})
     expect(project.apply("--dry-run"), 'starts without the data in "/data"')
     project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {}})
-    expect(project.refusal(), f"goatctl cp {name}.1:/data ./{project.name}_data", f"goatctl volume import {project.name}_data")
+    expect(project.refusal(), f"goatctl cp {name}.1:/data ~/{project.name}_data", f"goatctl volume import {project.name}_data")
     cluster.goatctl("cp", f"{name}.1:/data", directory / "saved")
     cluster.goatctl("volume", "import", f"{project.name}_data", directory / "saved", "--owner", "0:0")
     project.apply()
