@@ -319,6 +319,13 @@ def test_a_prune_of_docker_spares_the_volume_the_image_and_the_network_of_a_stop
         wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
 
 
+@pytest.mark.parametrize("end", ["kill", "stop"])
+def test_a_prune_after_a_restart_of_docker_spares_the_needs_of_a_stopped_task(cluster: Cluster, directory: Path, end: str) -> None:
+    with db_in_local_network(cluster, LINGERING, "--stop-grace", "2m") as home:
+        prune_during_backup(cluster, directory, home, end_of_docker=end)
+        wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\nrow\n")
+
+
 @pytest.mark.parametrize("name", ["uploads", "ab" * 32], ids=["named", "once_anonymous"])
 def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_task(cluster: Cluster, directory: Path, name: str) -> None:
     home = WORKERS[0]
@@ -336,12 +343,15 @@ def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_
     assert wait_until("the sidecar runs again", lambda: project.inside("sidecar", "echo back")) == "back"
 
 
-def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db", tasks: int = 1) -> None:
+def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db", tasks: int = 1, end_of_docker: str = "") -> None:
     cluster.goatctl(*backup(directory, "--stop", "--detach"))
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == f"{name}.1 to stop")
     with locked(directory / "store"):
         (cluster.files("data") / "may-end").touch()
         wait_until("the task has ended", lambda: transfer(cluster, "phase") == "copying")
+        if end_of_docker:
+            cluster.testcluster(end_of_docker, cluster.daemon_of(home).name)
+            cluster.testcluster("start", cluster.daemon_of(home).name)
         cluster.docker(home, "/containers/prune", "-X", "POST")
         cluster.docker(home, "/networks/prune", "-X", "POST")
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")

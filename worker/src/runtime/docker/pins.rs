@@ -13,7 +13,7 @@ use std::path::Path;
 
 use bollard::models::{
     ContainerCreateBody, ContainerSummary, ContainerSummaryStateEnum, HealthConfig, HostConfig, Mount, MountType,
-    Volume,
+    RestartPolicy, RestartPolicyNameEnum, Volume,
 };
 use bollard::query_parameters as query;
 use futures::TryStreamExt;
@@ -84,13 +84,14 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
             add_volume(runtime, other, transfer).await?;
         }
     }
+    let mounted = (!has_device(runtime, volume).await?).then_some(volume);
     let mut needs = BTreeSet::new();
     for task in &tasks {
         let network = local_networks::of_container(runtime, task).await?;
         needs.extend(task.image_id.clone().map(|image| (image, network)));
     }
     for (number, (image, network)) in needs.into_iter().enumerate() {
-        let mut body = body(image, Some(volume), labels(runtime, transfer, Some(volume), true));
+        let mut body = body(image, mounted, labels(runtime, transfer, Some(volume), true));
         if network.is_some() {
             body.host_config.get_or_insert_default().network_mode = network;
         }
@@ -102,6 +103,12 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
 /// Docker's prunes leave a local volume with any option alone.
 fn is_prunable(volume: &Volume) -> bool {
     volume.driver == "local" && volume.options.is_empty()
+}
+
+/// A pin that starts with its machine could mount such a volume before its disk is there. Docker would give that mount to tasks.
+async fn has_device(runtime: &DockerRuntime, volume: &str) -> Result<bool, Error> {
+    let found = volume_records::inspect(runtime, volume).await?;
+    Ok(found.is_some_and(|found| found.driver != "local" || found.options.contains_key("device")))
 }
 
 fn is_for(pin: &ContainerSummary, volume: &str, transfer: TransferId) -> bool {
@@ -124,7 +131,10 @@ async fn add_volume(runtime: &DockerRuntime, volume: &str, transfer: TransferId)
     let image =
         messages.into_iter().rev().find_map(|message| message.status.filter(|text| text.starts_with("sha256:")));
     let image = image.ok_or_else(|| Error::agent("Docker has not named the imported image"))?;
-    let body = body(image, Some(volume), labels(runtime, transfer, Some(volume), false));
+    let mut body = body(image, Some(volume), labels(runtime, transfer, Some(volume), false));
+    if has_device(runtime, volume).await? {
+        body.host_config.get_or_insert_default().restart_policy = None;
+    }
     start(runtime, &format!("goat-pin-{transfer}-{volume}"), body).await
 }
 
@@ -175,12 +185,19 @@ fn body(image: String, volume: Option<&str>, labels: HashMap<String, String>) ->
         env: Some(vec!["PATH=/usr/bin:/bin".into()]),
         user: Some(USER.into()),
         working_dir: Some("/".into()),
+        // As the first process, `sleep` ignores SIGTERM, and Docker would wait for it whenever it stops.
+        stop_signal: Some("SIGKILL".into()),
         healthcheck: Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() }),
         labels: Some(labels),
         host_config: Some(HostConfig {
             mounts: Some(programs.chain(volume.map(|name| mount(MountType::VOLUME, name, "/volume"))).collect()),
             network_mode: Some("none".into()),
             cap_drop: Some(vec!["ALL".into()]),
+            // A restart of Docker kills the pin, whereas it ends with 0 after its lifetime.
+            restart_policy: Some(RestartPolicy {
+                name: Some(RestartPolicyNameEnum::ON_FAILURE),
+                maximum_retry_count: None,
+            }),
             ..HostConfig::default()
         }),
         ..ContainerCreateBody::default()
