@@ -30,6 +30,7 @@ use goat_proto::v1::{ListTasksRequest, ListTransfersRequest, Node, Volume};
 
 use crate::client::{Client, TransfersClient};
 use crate::exit::{Failure, print_stderr};
+use crate::rows::spec_of;
 
 /// The names of the volumes and the records of the paths that the cluster has.
 #[derive(Debug, Default)]
@@ -242,11 +243,26 @@ pub fn earlier_copy_warning(name: &str, recorded: &[Volume]) -> Option<String> {
         .then(|| format!("{name} has only earlier copies, on {nodes}; tasks start with the one that was used last"))
 }
 
-/// Names the copies among which chance would choose for a new service, as after a global one.
-pub fn several_copies_warning(spec: &ServiceSpec, name: &str, recorded: &[Volume]) -> Option<String> {
-    let is_unused = |it: &&Volume| it.name == name && !it.is_spare && !it.is_left_over && it.services.is_empty();
-    let nodes: Vec<&String> = recorded.iter().filter(is_unused).map(|it| &it.node).collect();
-    (nodes.len() > 1 && spec.placement.constraints.is_empty()).then(|| {
+/// Names the copies among which chance would choose for a new service, as after a global one or in its place.
+pub async fn several_copies_warning(
+    client: &Client,
+    spec: &ServiceSpec,
+    name: &str,
+    recorded: &[Volume],
+) -> Option<String> {
+    let is_choice = |it: &&Volume| it.name == name && !it.is_spare && !it.is_left_over;
+    let nodes: Vec<&String> = recorded.iter().filter(is_choice).map(|it| &it.node).collect();
+    if nodes.len() < 2 || !spec.placement.constraints.is_empty() {
+        return None;
+    }
+    // A service that has a copy already keeps it, and one that is tied to a copy draws others there.
+    let decides = |other: &ServiceSpec| {
+        let is_named = |mount| may_be_named(mount, other, name);
+        volume::binding_mounts(other).any(is_named) || (other.name == spec.name && other.mounts.iter().any(is_named))
+    };
+    let services = client.list_services(None).await.unwrap_or_default().services;
+    let mut present = services.iter().filter(|it| !it.removed).filter_map(|it| spec_of(it.spec.as_ref()).ok());
+    (!present.any(|other| decides(&other))).then(|| {
         format!(
             "a volume {name} exists on {}, and {} gets any of them, which may be empty; choose one with the constraint \
              `node.hostname == NODE`",
@@ -265,10 +281,11 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
     }
     // An older manager records no volumes, and the change itself reports other failures.
     let recorded = client.list_volumes().await.unwrap_or_default();
-    let doubt =
-        |name: &String| earlier_copy_warning(name, &recorded).or_else(|| several_copies_warning(spec, name, &recorded));
-    for warning in names.iter().filter_map(doubt) {
-        print_stderr(&format!("warning: {warning}"));
+    for name in &names {
+        let several = several_copies_warning(client, spec, name, &recorded).await;
+        if let Some(warning) = earlier_copy_warning(name, &recorded).or(several) {
+            print_stderr(&format!("warning: {warning}"));
+        }
     }
 }
 

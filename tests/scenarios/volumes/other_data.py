@@ -478,6 +478,15 @@ def test_a_service_that_follows_a_global_one_is_told_of_its_copies(cluster: Clus
     expect(project.apply(), "shop-db gets any of them")
 
 
+def test_a_service_that_replaces_a_global_one_is_told_of_its_copies(project: Project) -> None:
+    project.write({"db": service("data:/data", deploy={"mode": "global"})}, volumes=VOLUMES)
+    project.apply()
+    project.write({"single": service("data:/data")}, volumes=VOLUMES)
+    expect(project.apply("--prune"), "shop-single gets any of them")
+    project.write({"single": service("data:/data", environment={"VERSION": "2"})}, volumes=VOLUMES)
+    assert "any of them" not in project.apply()
+
+
 @pytest.mark.full
 def test_a_dump_that_has_waited_for_a_lock_is_repeated(cluster: Cluster, project: Project, directory: Path) -> None:
     deploy(project, service("data:/data"), "part")

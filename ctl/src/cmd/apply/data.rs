@@ -56,9 +56,11 @@ pub async fn find(
         findings.warn(warning);
     }
     for spec in specs.iter().copied() {
-        names_of(spec)
-            .filter_map(|name| several_copies_warning(spec, name, &recorded))
-            .for_each(|text| findings.warn(text));
+        for name in names_of(spec) {
+            if let Some(warning) = several_copies_warning(&context.client, spec, name, &recorded).await {
+                findings.warn(warning);
+            }
+        }
     }
     unknown.retain(|name| recorded.iter().all(|volume| volume.name != **name));
     recorded.retain(|volume| !volume.is_spare);
