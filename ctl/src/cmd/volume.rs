@@ -12,6 +12,7 @@ mod nested;
 pub mod parts;
 pub mod restore;
 mod set_aside;
+mod similar_names;
 mod steps;
 mod stores;
 pub mod transfer;

@@ -211,6 +211,9 @@ impl<'a> Volumes<'a> {
             }
             Rules::Compose => [&composed, &own].into_iter().find(|name| data.contains(*name)).unwrap_or(&composed),
         };
+        if *name != own && data.contains(name) && data.contains(&own) && self.target.current.is_empty() {
+            volume.warn(format!("is {name}, although a volume {own} exists, too; set `name: {own}` to use that one"));
+        }
         if *name != composed && !data.contains(name) && dns_label(&self.project.given_name) == *stack {
             volume.warn(format!(
                 "is named {name} here, but {composed} by Docker Compose; set `name: {composed}` to use the data of that volume, \

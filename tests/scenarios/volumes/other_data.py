@@ -495,3 +495,14 @@ def test_a_dump_that_has_waited_for_a_lock_is_repeated(cluster: Cluster, project
     script = f"if grep -q part /data/db; then {wait}; fi; cat /data/db; echo -n whole >/data/db"
     cluster.goatctl(*backup(directory / "store", "--dump", f"sh -c '{script}' pg_dump"))
     assert dumps(directory / "store") == ["whole"]
+
+
+def test_an_import_under_the_other_spelling_of_a_project_is_named(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "my_app", "my_app")
+    project.write({"web": service("uploads:/uploads")}, volumes={"uploads": {}})
+    project.put("uploads/picture", "pixels")
+    project.apply()
+    ended = cluster.attempt("volume", "import", "my-app_uploads", project.directory / "uploads")
+    expect(ended.stderr, "no service mounts my-app_uploads, and my-app-web mounts my_app_uploads")
+    cluster.remove_services()
+    expect(project.apply(), "is my_app_uploads, although a volume my-app_uploads exists")

@@ -14,7 +14,7 @@ use self::empty_start::{
 };
 use super::backup::{self, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, host_names, missing_task, nested, parts, set_aside, steps, stores};
+use super::{databases, host_names, missing_task, nested, parts, set_aside, similar_names, steps, stores};
 use crate::cli::RestoreArgs;
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::apply::data::locate;
@@ -207,6 +207,10 @@ pub(super) async fn warn_about_users(
             "warning: no service mounts {volume}, since its directory is now a part of {outer}; to use the new files, save them with \
              `goatctl volume export {volume} DIR`, and copy them into the task with `goatctl cp`"
         ));
+    } else if steps::services_of(volumes, volume).is_empty()
+        && let Some(warning) = similar_names::warning(&present_specs(&context.client).await?, volume)
+    {
+        print_stderr(&warning);
     }
     let users = steps::with_their_stacks(context, steps::services_of(volumes, volume)).await?;
     if !users.is_empty() {
