@@ -3,11 +3,14 @@
 import contextlib
 import json
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from support.clients import own_address
-from support.programs import run, started
+from support.programs import TOOLS, run, started
 from support.waiting import wait_for_port, wait_until
 
 PASSWORD = "correct horse"
@@ -31,6 +34,14 @@ def locked(store: Path) -> Iterator[None]:
 
 def locks(store: Path) -> list[Path]:
     return [path for path in (store / "locks").iterdir() if "tmp" not in path.name]
+
+
+def installed_weed() -> str:
+    """Returns the path of SeaweedFS, or skips the test."""
+    path = run(TOOLS / "conda", "weed", "install", timeout=600).strip() or shutil.which("weed")
+    if not path:
+        pytest.skip("requires weed")
+    return path
 
 
 @contextlib.contextmanager

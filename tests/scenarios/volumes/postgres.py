@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import TOOLS, attempt, run
-from support.restic import PASSWORD, seaweedfs
+from support.programs import attempt, run
+from support.restic import PASSWORD, installed_weed, seaweedfs
 from support.waiting import wait_until
 
 MOVES = 20
@@ -40,10 +40,7 @@ pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic
 
 @pytest.fixture(scope="module")
 def weed() -> str:
-    path = run(TOOLS / "conda", "weed", "install", timeout=600).strip() or shutil.which("weed")
-    if not path:
-        pytest.skip("requires weed")
-    return path
+    return installed_weed()
 
 
 @pytest.fixture

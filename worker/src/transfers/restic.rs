@@ -23,6 +23,7 @@
 mod damage;
 mod deadline;
 mod messages;
+mod new_store;
 pub(super) mod process;
 pub(super) mod snapshot;
 
@@ -36,9 +37,7 @@ use tokio::process::Command;
 use tokio::sync::{Notify, mpsc};
 use tracing::debug;
 
-use super::file_search::{self, has_entries};
-use super::job::{Error, Machine, blocking};
-use crate::runtime::fstab::Fstab;
+use super::job::{Error, Machine};
 use crate::runtime::process::supervise::reset_oom_score;
 use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, is_silent, repository_in};
 use snapshot::{SIZE_TAG, Snapshot, TAG};
@@ -229,26 +228,30 @@ impl<'a> Restic<'a> {
             listed = self.run_locking(&arguments, LIST_TIMEOUT) => listed,
             Err(error) = self.probe() => Err(error),
         };
-        match listed {
+        let snapshots = match listed {
             Err(error) if may_create && is_absent(self.store(), &error.text) => {
                 self.check_has_no_keys().await?;
                 self.check_is_mounted().await?;
                 self.check_has_no_other_files().await?;
                 // The store has answered, and its creation takes several requests in a row.
                 self.run(&["init"], LIST_TIMEOUT).await?;
-                Ok(Vec::new())
+                Vec::new()
             }
             Err(error) if self.store().starts_with('/') && is_absent(self.store(), &error.text) => {
                 self.check_has_no_keys().await?;
-                Err(Error::permanent(format!(
+                return Err(Error::permanent(format!(
                     "{}; the directory has had backups, so it is not created again; mount it, or copy it from the node that a \
                      volume has left; if it is lost, run `goatctl volume backup NAME --forget` for each volume of this node \
                      that used it, and set up its backups again",
                     error.text
-                )))
+                )));
             }
-            listed => Snapshot::parse(&listed?),
+            listed => Snapshot::parse(&listed?)?,
+        };
+        if snapshots.is_empty() {
+            self.check_has_no_other_objects().await?;
         }
+        Ok(snapshots)
     }
 
     /// Tells a store that does not answer from one with a long list.
@@ -283,56 +286,6 @@ impl<'a> Restic<'a> {
             None => self.read_version().await?,
         };
         Ok(output.split_whitespace().nth(1).and_then(parse_version).is_some_and(|found| found >= SIZES_VERSION))
-    }
-
-    /// Refuses to create a store on the node's own disk in place of a share. The share would later hide its backups.
-    async fn check_is_mounted(&self) -> Result<(), Error> {
-        let store = self.store().to_owned();
-        if !store.starts_with('/') {
-            return Ok(());
-        }
-        blocking(move || match Fstab::read().missing_mount(Path::new(&store)) {
-            None => Ok(()),
-            Some(point) => Err(Error::permanent(format!(
-                "the store {store} is not created, since /etc/fstab has a file system at {point:?} that is not mounted; mount it, or \
-                 name another store"
-            ))),
-        })
-        .await
-    }
-
-    /// Refuses a directory that has lost only its file `config`. Before 0.17, restic would give it a second master key.
-    async fn check_has_no_keys(&self) -> Result<(), Error> {
-        let store = self.store().to_owned();
-        blocking(move || {
-            let keys = Path::new(&store).join("keys");
-            if keys.is_absolute() && has_entries(&keys) {
-                return Err(Error::permanent(format!(
-                    "the store {store} lacks its file config; put that back, or name another store"
-                )));
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Refuses a directory with files where restic keeps its own. A prune deletes those whose names look like its ids.
-    async fn check_has_no_other_files(&self) -> Result<(), Error> {
-        let store = self.store().to_owned();
-        blocking(move || {
-            let parts = ["data", "index", "locks", "snapshots"].map(|part| Path::new(&store).join(part));
-            for part in parts.iter().filter(|part| part.is_absolute()) {
-                if let Some(file) = file_search::find(part, |entry| Ok(!entry.file_type()?.is_dir()))? {
-                    return Err(Error::permanent(format!(
-                        "{store} is no store yet, and has {:?}, which restic could delete; name a new directory, such as {}/backups",
-                        part.join(file),
-                        store.trim_end_matches('/')
-                    )));
-                }
-            }
-            Ok(())
-        })
-        .await
     }
 
     /// Returns the backups of a volume, oldest first. Also works if the store is locked or cannot be written.

@@ -151,6 +151,24 @@ impl Process {
         self.follow_probed(limit, None, read).await
     }
 
+    /// Reads an output that is no text. Returns its size, and its last bytes. `limit` applies to each read.
+    pub(super) async fn read_end(&mut self, limit: Duration) -> Result<(u64, [u8; 4]), Error> {
+        let silence = format!("the store {} {SILENT} {} s", self.repository(), limit.as_secs());
+        let output = self.child().stdout.as_mut().expect("it is piped");
+        let (mut size_bytes, mut end, mut buffer) = (0, [0; 4], vec![0; 1 << 16]);
+        loop {
+            let read = tokio::time::timeout(limit, output.read(&mut buffer)).await;
+            let bytes = read.map_err(|_| Error::permanent(&silence))??;
+            if bytes == 0 {
+                return self.follow(limit, |_| false).await.map(|()| (size_bytes, end));
+            }
+            size_bytes += bytes as u64;
+            for byte in &buffer[bytes.saturating_sub(end.len())..bytes] {
+                end = [end[1], end[2], end[3], *byte];
+            }
+        }
+    }
+
     /// Like [`Self::follow`]. With `answers`, traffic stretches the limit only while that is notified.
     pub async fn follow_probed(
         &mut self,
