@@ -25,6 +25,12 @@ pub(super) fn apply_changes(
         spec.image.clone_from(&wanted.image);
         spec.image_digest.clone_from(&wanted.image_digest);
     }
+    // Clients see no subpath. Without it, a task would look for its data in the root of the volume.
+    for mount in &mut spec.mounts {
+        if let Some(old) = current.mounts.iter().find(|old| old.source == mount.source && old.target == mount.target) {
+            mount.subpath.clone_from(&old.subpath);
+        }
+    }
     // Docker has no maximum delay, so that of `wanted` is only derived from the first one.
     spec.restart.max_delay_ms = current.restart.max_delay_ms.max(spec.restart.delay_ms);
     Ok(spec)

@@ -2,7 +2,9 @@
 
 use goat_core::model::container::{CONTAINER_OPTIONS, DockerField};
 use goat_core::model::validate::validate_submitted;
-use goat_core::model::{Device, HealthCheck, HealthProbe, NetworkAttachment, OnDisconnect, Port, RestartCondition};
+use goat_core::model::{
+    Device, HealthCheck, HealthProbe, Mount, NetworkAttachment, OnDisconnect, Port, RestartCondition,
+};
 use serde_json::json;
 
 use super::*;
@@ -72,6 +74,19 @@ fn a_change_with_goatctl_replaces_the_submitted_value() {
     spec.update.delay_ms = 7;
     let written = write(&State::new(), &spec);
     assert_eq!(written, with("/UpdateConfig/Delay", json!(7_000_000)));
+}
+
+#[test]
+fn a_mount_keeps_its_subpath_when_a_client_changes_the_mounts() {
+    let mount = Mount { source: "data".into(), target: "/db".into(), subpath: "db".into(), ..Mount::default() };
+    let own = ServiceSpec { name: "db".into(), image: "db:1".into(), mounts: vec![mount], ..ServiceSpec::default() };
+    let mut changed = write(&State::new(), &own);
+    changed["TaskTemplate"]["ContainerSpec"]["Mounts"] = json!([
+        { "Type": "volume", "Source": "data", "Target": "/all" },
+        { "Type": "volume", "Source": "data", "Target": "/db", "ReadOnly": true },
+    ]);
+    let mounts = accepted(&changed, Some(&own)).spec.mounts;
+    assert_eq!(Vec::from_iter(mounts.iter().map(|it| (&*it.subpath, it.read_only))), [("", false), ("db", true)]);
 }
 
 #[test]
