@@ -352,6 +352,7 @@ def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str 
         if end_of_docker:
             cluster.testcluster(end_of_docker, cluster.daemon_of(home).name)
             cluster.testcluster("start", cluster.daemon_of(home).name)
+            wait_until("Docker answers", lambda: cluster.docker(home, "/_ping"))
         cluster.docker(home, "/containers/prune", "-X", "POST")
         cluster.docker(home, "/networks/prune", "-X", "POST")
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
