@@ -7,7 +7,7 @@ use flate2::read::GzDecoder;
 use goat_core::model::image::ImageReference;
 use goat_core::model::text::list;
 use goat_core::model::volume::{binding_mounts, may_be_named};
-use goat_core::model::{Mount, ServiceFile, ServiceSpec};
+use goat_core::model::{Mode, Mount, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::findings::Findings;
@@ -40,8 +40,8 @@ impl Comparison<'_> {
                 let (old, new) = (&before.name, &spec.name);
                 findings.warn(format!(
                     "the replicas change from {} of {old} to {} of {new}",
-                    before.replicas(),
-                    spec.replicas()
+                    count(before),
+                    count(spec)
                 ));
             }
             for change in changed_mounts::compare(before, spec, self.known) {
@@ -213,6 +213,10 @@ impl Comparison<'_> {
         let is_alike = move |name: &str| is_of_stack(name) || key.is_some_and(|key| name.ends_with(key));
         self.known.0.iter().filter(move |name| !name.starts_with('/') && is_alike(name) && !is_mounted(name))
     }
+}
+
+fn count(spec: &ServiceSpec) -> String {
+    if spec.mode == Mode::Global { "one on each node".into() } else { spec.replicas().to_string() }
 }
 
 /// Returns the part of a volume's name that stays when its stack gets another name.
