@@ -167,8 +167,8 @@ async fn a_failed_join_leaves_its_name_free_and_managers_that_never_ran_can_be_r
     let join = |name: &str, address: &str, path: &str| {
         prepare(&["join", &cluster.managers[0].address], name, address, &dir.path().join(path))
     };
-    std::fs::write(dir.path().join("file"), "").expect("the directory is writable");
-    assert_exit(join("m2", "127.84.16.2:7700", "file/m2"), 1, &["cannot write"]);
+    // Not even root may write there.
+    assert_exit(join("m2", "127.84.16.2:7700", "/proc/sys/m2"), 1, &["cannot write"]);
     assert_exit(join("m2", "127.84.16.2:7700", "m2"), 0, &[]);
     assert_exit(join("m3", "127.84.16.3:7700", "m3"), 0, &[]);
     for name in ["m2", "m3"] {

@@ -86,7 +86,7 @@ fn a_mount_keeps_its_subpath_when_a_client_changes_the_mounts() {
         { "Type": "volume", "Source": "data", "Target": "/db", "ReadOnly": true },
     ]);
     let mounts = accepted(&changed, Some(&own)).spec.mounts;
-    assert_eq!(Vec::from_iter(mounts.iter().map(|it| (&*it.subpath, it.read_only))), [("", false), ("db", true)]);
+    assert_eq!(Vec::from_iter(mounts.iter().map(|it| (&*it.subpath, it.read_only))), [("db", true), ("", false)]);
 }
 
 #[test]
