@@ -89,6 +89,10 @@ fn command(field: &Field<'_>) -> Vec<String> {
 
 /// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.
 pub fn warn_about_unread(root: &Field<'_>, read: &BTreeMap<String, DeclaredBackup>) {
+    // If a volume has settings, this place may hold their anchor.
+    if let Some(misplaced) = root.get("x-goat").and_then(|it| it.get("backup")).filter(|_| read.is_empty()) {
+        misplaced.warn("has no effect here; put it under the name of a volume");
+    }
     for (key, volume) in root.get("volumes").iter().flat_map(Field::entries) {
         if key == "x-goat" {
             volume.warn("has no effect here; indent it below the name of a volume");

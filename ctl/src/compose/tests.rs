@@ -153,6 +153,7 @@ fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
 fn misplaced_settings_for_backups_get_a_warning() {
     for (volumes, expected) in [
         ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),
+        ("{data: {}}\nx-goat: {backup: false}", "x-goat.backup: has no effect here"),
         ("{data: {x-goat.backup: false}}", "volumes.data.x-goat.backup: has no effect; write `x-goat: {backup: ...}`"),
         ("{data: {x-goat-backup: false}}", "volumes.data.x-goat-backup: has no effect; write `x-goat: {backup: ...}`"),
         ("{data: {x-GOAT: {backup: false}}}", "volumes.data.x-GOAT: has no effect; write `x-goat`"),
