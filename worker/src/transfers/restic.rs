@@ -22,6 +22,7 @@
 
 mod damage;
 mod deadline;
+mod locks;
 mod messages;
 mod new_store;
 pub(super) mod process;
@@ -43,6 +44,8 @@ use process::{Abandoned, INTERRUPT_GRACE, Process, is_locked, is_silent, reposit
 use snapshot::{SIZE_TAG, Snapshot, TAG};
 
 pub(super) const DUMP_FILE: &str = "dump";
+/// The length of the ids in restic's lists. [`Restic::run`] returns them without line ends.
+const ID_DIGITS: usize = 64;
 /// The first version that reads the repositories which all later ones create.
 const MIN_VERSION: (u32, u32) = (0, 14);
 /// The first version that records the size of a backup.
@@ -204,11 +207,6 @@ impl<'a> Restic<'a> {
             }
             result => result,
         }
-    }
-
-    /// Removes only the locks of processes that have ended on this machine, and those that are half an hour old.
-    pub async fn unlock(&self) -> Result<(), Error> {
-        self.run(&["unlock"], OPEN_TIMEOUT).await.map(drop)
     }
 
     /// Like [`Self::snapshots`], as the first call: it fails early if restic is too old, or if the store does not answer.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{LIST_TIMEOUT, Restic};
+use super::{ID_DIGITS, LIST_TIMEOUT, Restic};
 use crate::runtime::fstab::Fstab;
 use crate::transfers::file_search::{self, has_entries};
 use crate::transfers::job::{Error, blocking};
@@ -11,7 +11,6 @@ use crate::transfers::job::{Error, blocking};
 const ENCRYPTION_BYTES: u32 = 32;
 const ENTRY_BYTES: u32 = 37;
 const COMPRESSED_ENTRY_BYTES: u32 = 41;
-const ID_DIGITS: usize = 64;
 
 impl Restic<'_> {
     /// Refuses to create a store on the node's own disk in place of a share. The share would later hide its backups.
