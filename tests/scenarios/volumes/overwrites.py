@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import WORKERS, Cluster
+from support.cluster import SHELL, WORKERS, Cluster
 from support.programs import expect
-from support.projects import Project, project_cluster, service
+from support.projects import IDLE, Project, project_cluster, service
 from support.restic import PASSWORD
 from support.sample_data import other_than
 from support.terminal import on_terminal
@@ -371,3 +371,32 @@ def test_dumps_by_hand_of_two_databases_both_stay_next_to_a_schedule(cluster: Cl
     for command in ("echo wiki", "echo shop", "echo shop"):
         cluster.goatctl("volume", "backup", "data", "--dump", command)
     assert len(cluster.read("volume", "backups", "data")) == 2
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("replicas", [1, 0])
+def test_a_restore_does_not_need_the_image_that_was_lost_with_the_node(cluster: Cluster, directory: Path, replicas: int) -> None:
+    home = WORKERS[0]
+    cluster.docker(home, f"/images/{SHELL}/tag?repo=lost&tag=1", "-X", "POST")
+    for worker in WORKERS[1:]:
+        cluster.goatctl("node", "pause", worker)
+    options = ["--monitor", "0", "--mount", "data:/data", "--no-resolve-image", "--pull", "never"]
+    cluster.goatctl("service", "create", "--name", "db", *options, "lost:1", "--", "sh", "-c", IDLE)
+    for worker in WORKERS[1:]:
+        cluster.goatctl("node", "activate", worker)
+    (cluster.files("data") / "db").write_text("rows")
+    cluster.goatctl(*backup(directory, "--pause"))
+    cluster.testcluster("kill", home, "--with-tasks")
+    try:
+        wait_until("status names the way back", lambda: "volume restore data --force" in cluster.goatctl("status"))
+        expect(cluster.refusal("volume", "restore", "data", "--force"), "lacks the image lost:1", "scale it to 0")
+        if replicas == 0:
+            cluster.goatctl("service", "scale", "db", 0, "--detach")
+        else:
+            cluster.goatctl("service", "update", "db", "--image", SHELL, "--no-resolve-image", "--detach")
+        cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+        assert (cluster.files("data") / "db").read_text() == "rows"
+        wait_until("the service has its replicas", lambda: len(cluster.running("db")) == replicas)
+    finally:
+        cluster.testcluster("start", home)
+        cluster.wait_until_ready()

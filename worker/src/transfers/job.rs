@@ -186,7 +186,13 @@ impl Machine {
             let listed = goat_core::model::image::listed_reference(&image.reference);
             if !self.runtime.images().await?.iter().any(|present| present.reference == listed) {
                 let spec = ServiceSpec { image: image.reference.clone(), pull, ..ServiceSpec::default() };
-                self.runtime.pull_image(&spec, image.login.clone()).await?;
+                self.runtime.pull_image(&spec, image.login.clone()).await.map_err(Error::from).map_err(|error| {
+                    let remedy = "give its service an image that the node can get, or scale it to 0";
+                    Error {
+                        text: format!("the node lacks the image {}; {remedy}; {}", spec.image, error.text),
+                        ..error
+                    }
+                })?;
             }
         }
         let references: Vec<&str> = order.images.iter().map(|image| image.reference.as_str()).collect();

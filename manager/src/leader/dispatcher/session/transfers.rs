@@ -7,7 +7,7 @@ use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::VolumeBackups;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::volume::may_be_named;
-use goat_core::model::{LifeId, NodeId, PullPolicy, Volume};
+use goat_core::model::{LifeId, Mode, NodeId, PullPolicy, TaskState, Volume};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::groups::slots_moving;
@@ -81,7 +81,12 @@ fn images(state: &State, row: &Transfer) -> BTreeMap<String, (String, PullPolicy
     } else {
         Vec::new()
     };
-    slots.into_iter().map(|(_, spec)| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
+    // A task that does not run has nothing to lose, so an image that is gone with its node must not keep the data away for ever.
+    let specs = slots.into_iter().filter_map(|(task, spec)| match task.state {
+        TaskState::Running => Some(spec),
+        _ => state.service(task.service).map(|it| &*it.spec).filter(|it| it.mode != Mode::Replicated { replicas: 0 }),
+    });
+    specs.map(|spec| (spec.image_reference().into_owned(), (spec.image.clone(), spec.pull))).collect()
 }
 
 /// Returns the directories of a volume that services mount, whether or not they have tasks.
