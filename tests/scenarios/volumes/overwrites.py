@@ -400,3 +400,19 @@ def test_a_restore_does_not_need_the_image_that_was_lost_with_the_node(cluster: 
     finally:
         cluster.testcluster("start", home)
         cluster.wait_until_ready()
+
+
+@pytest.mark.parametrize(("mounts", "constraints", "obstacle"), [(["old:/old"], [], "also mounts old"), ([], ["node.name==w1"], "has other constraints")])
+def test_a_move_waits_for_an_update_whose_rollback_could_not_follow(
+    cluster: Cluster, directory: Path, mounts: list[str], constraints: list[str], obstacle: str
+) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    volumes = {name: {"name": name} for name in ("data", "old")}
+    project.write({"db": service("data:/data", *mounts, deploy={"placement": {"constraints": constraints}})}, volumes=volumes)
+    project.apply()
+    deploy = {"update_config": {"monitor": "10m", "failure_action": "rollback"}}
+    project.write({"db": service("data:/data", environment={"RELEASE": "2"}, deploy=deploy)}, volumes=volumes)
+    project.apply("--force", "--detach")
+    wait_until("the release runs", lambda: project.inside("db", "echo $RELEASE") == "2")
+    refusal = cluster.refusal("volume", "move", "data", "--to", other_than(cluster.node_of("data")))
+    expect(refusal, "the update of shop-db may still be rolled back", obstacle)
