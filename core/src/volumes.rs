@@ -5,7 +5,6 @@ mod commands;
 pub mod groups;
 pub mod node_data;
 pub mod pg_restore;
-mod rollbacks;
 pub mod schedules;
 mod stops;
 pub mod targets;

@@ -16,9 +16,7 @@ use crate::codec::{SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned};
 use crate::model::network::Routing;
 use crate::model::revision::drop_oldest_revisions;
 use crate::model::validate::{validate, validate_note};
-use crate::model::{
-    ChangeNote, FailureAction, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState,
-};
+use crate::model::{ChangeNote, Revision, ServiceId, ServiceSpec, Setting, Task, TaskState, UpdateState};
 
 /// Slots that are examined to find out whether the first revision of a service has ever run.
 const MAX_EXAMINED_SLOTS: usize = 100;
@@ -180,17 +178,6 @@ fn spec_after_rollback(state: &State, service: &Service, target: &Revision, rest
     };
     // Settings of different times may contradict each other. The newer ones then win.
     reverting(&reverted).or_else(|| reverting(&[])).unwrap_or(whole)
-}
-
-impl State {
-    /// Returns the spec to which a service returns by itself if the tasks of its update fail.
-    pub(crate) fn spec_after_failure(&self, id: ServiceId) -> Option<ServiceSpec> {
-        let (service, update, target) = (self.service(id)?, self.current_update(id)?, self.previous_revision(id)?);
-        let rolls_back = update.policy(&service.spec).failure_action == FailureAction::Rollback;
-        let restored = self.old_specs.get(&(id, target.spec_version))?;
-        (rolls_back && target.spec_version != service.spec_version)
-            .then(|| spec_after_rollback(self, service, target, restored))
-    }
 }
 
 fn route_ports(spec: &ServiceSpec) -> BTreeSet<u16> {

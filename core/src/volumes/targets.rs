@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::groups::{binding_names, linked_volumes, slots_mounting};
 use super::node_data::stands_for;
-use super::transfers::{MoveRequest, check_move, check_restore, ready_copy_of_writers, volumes_to_move};
+use super::transfers::{MoveRequest, check_restore, check_target, ready_copy_of_writers, volumes_to_move};
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
 use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text, volume};
@@ -85,7 +85,7 @@ pub fn plan_move(state: &State, id: TransferId, request: &MoveRequest) -> Result
     });
     let check = |node: &Node| {
         state.check_transfer(&volumes, node.id, &work).map_err(|refusal| refusal.to_string())?;
-        check_move(state, &volumes, node)?;
+        check_target(state, &volumes, node)?;
         // The backups of the node's volumes have gone on into the earlier copy.
         for name in volumes.iter().filter(|name| state.volumes().get(name, node.id).is_some()) {
             let mut inside = state.all_backups().filter(|row| row.settings.store.is_inside(name));

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::commands::{candidates, check_load, check_subpaths, command_service, is_step, overlaps, writes};
 use super::groups::{companion, companion_on, companion_slots, slots_mounting, slots_moving, untied_service};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
-use super::{rollbacks, schedules, stops, turns};
+use super::{schedules, stops, turns};
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupStore, place_of};
 use crate::model::transfer::{
@@ -48,13 +48,8 @@ pub struct TransferReport {
     pub result: Option<Result<(), String>>,
 }
 
-/// Unlike a restore, a move can wait until an update has ended.
-pub(super) fn check_move(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
-    check_target(state, volumes, node).and_then(|()| rollbacks::check(state, volumes, node))
-}
-
 /// Checks that the tasks of the volumes could start on a node, with all of their data.
-fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
+pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     if let Some((service, other)) = companion(state, volumes, Some(node.id)) {
         return Err(format!("{service} also mounts {other}, which is not on {}", node.name));
     }
@@ -418,7 +413,10 @@ fn check_next_phase(state: &State, row: &Transfer) -> Result<(), String> {
     }
     check_anonymous_volumes(state, row)?;
     match row.work {
-        TransferWork::Move { .. } => check_move(state, &row.volumes, node),
+        TransferWork::Move { .. } => match turns::revocable_update(state, row) {
+            Some(update) => Err(format!("{update} may still be rolled back; repeat the move when it has ended")),
+            None => check_target(state, &row.volumes, node),
+        },
         TransferWork::Restore { .. } | TransferWork::Import { .. } => check_restore(state, &row.volumes, node),
         TransferWork::Backup(_) | TransferWork::Load { .. } => match command_task(state, row) {
             Some(task) => check_dump_target(state, row, task?),

@@ -5,13 +5,14 @@
 use std::collections::BTreeSet;
 
 use super::commands::{candidates, command_service, writes};
+use super::groups::slots_moving;
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
 use crate::model::volume::{binding_mounts, may_be_named, name_of};
-use crate::model::{Cause, NodeState, ServiceId, ServiceSpec, Task};
+use crate::model::{Cause, FailureAction, NodeState, ServiceId, ServiceSpec, Task};
 use crate::state::State;
 
-/// Time from its start for which a backup with a pause waits for updates.
+/// Time from its start for which a move, or a backup with a pause, waits for updates.
 pub(super) const UPDATE_WAIT_MS: u64 = 1_800_000;
 /// Time that a task gets to become ready before a transfer stops it.
 const START_WAIT_MS: u64 = 30_000;
@@ -123,11 +124,33 @@ fn start_deadline_ms(state: &State, row: &Transfer, task: &Task, wait_ms: u64) -
     Some(releases_ms.fold(task.created_at_ms, u64::max) + wait_ms)
 }
 
-/// Returns the update or the restart that a pause waits for, as text. A frozen task cannot fail, so it would pass its monitor time.
+/// Returns the update whose automatic rollback might not run on the target of a move, as text. A task that it has not replaced
+/// moves with the earlier spec, so the checks of the target cover that.
+pub(super) fn revocable_update(state: &State, row: &Transfer) -> Option<String> {
+    let is_revocable = |task: &Task, spec: &ServiceSpec| {
+        let Some((update, earlier)) = state.current_update(task.service).zip(state.previous_revision(task.service))
+        else {
+            return false;
+        };
+        update.spec_version == task.spec_version
+            && earlier.spec_version != task.spec_version
+            && update.policy(spec).failure_action == FailureAction::Rollback
+    };
+    let slots = slots_moving(state, &row.volumes);
+    slots
+        .into_iter()
+        .find(|(task, spec)| is_revocable(task, spec))
+        .map(|(_, spec)| format!("the update of {}", spec.name))
+}
+
+/// Returns the update or the restart that a move or a pause waits for, as text. A frozen task cannot fail, so it would pass its monitor time.
 pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> {
     let pauses = matches!(&row.work, TransferWork::Backup(settings) if settings.method == BackupMethod::Pause);
-    if !pauses || row.started_at_ms + UPDATE_WAIT_MS <= state.clock_ms() {
+    if row.started_at_ms + UPDATE_WAIT_MS <= state.clock_ms() {
         return None;
+    }
+    if !pauses {
+        return matches!(row.work, TransferWork::Move { .. }).then(|| revocable_update(state, row))?;
     }
     for task in state.tasks_mounting(&row.volumes).filter(|task| task.is_wanted() && task.node == Some(row.node)) {
         let Some(spec) = state.spec_of(task).filter(|spec| {

@@ -402,17 +402,19 @@ def test_a_restore_does_not_need_the_image_that_was_lost_with_the_node(cluster: 
         cluster.wait_until_ready()
 
 
-@pytest.mark.parametrize(("mounts", "constraints", "obstacle"), [(["old:/old"], [], "also mounts old"), ([], ["node.name==w1"], "has other constraints")])
-def test_a_move_waits_for_an_update_whose_rollback_could_not_follow(
-    cluster: Cluster, directory: Path, mounts: list[str], constraints: list[str], obstacle: str
-) -> None:
+def test_a_move_waits_for_an_update_that_may_be_rolled_back(cluster: Cluster, directory: Path) -> None:
     project = Project(cluster, directory / "shop", "shop")
-    volumes = {name: {"name": name} for name in ("data", "old")}
-    project.write({"db": service("data:/data", *mounts, deploy={"placement": {"constraints": constraints}})}, volumes=volumes)
+    volumes = {"data": {"name": "data"}}
+    project.write({"db": service("data:/data", deploy={"placement": {"constraints": ["node.name==w1"]}})}, volumes=volumes)
     project.apply()
     deploy = {"update_config": {"monitor": "10m", "failure_action": "rollback"}}
-    project.write({"db": service("data:/data", environment={"RELEASE": "2"}, deploy=deploy)}, volumes=volumes)
-    project.apply("--force", "--detach")
+    release = service("data:/data", script="trap exit TERM; until [ -e /data/fail ]; do sleep 0.1; done; exit 1", environment={"RELEASE": "2"}, deploy=deploy)
+    project.write({"db": release}, volumes=volumes)
+    project.apply("--detach")
     wait_until("the release runs", lambda: project.inside("db", "echo $RELEASE") == "2")
-    refusal = cluster.refusal("volume", "move", "data", "--to", other_than(cluster.node_of("data")))
-    expect(refusal, "the update of shop-db may still be rolled back", obstacle)
+    cluster.goatctl("volume", "move", "data", "--to", "w2", "--detach")
+    wait_until("the move waits", lambda: cluster.read("volume", "transfers")[-1]["waits_for"] == "the update of shop-db")
+    (cluster.files("data") / "fail").touch()
+    wait_until("the move has ended", lambda: not cluster.active_transfers())
+    assert cluster.node_of("data") == "w1"
+    wait_until("the earlier release runs", lambda: project.inside("db", "echo release$RELEASE") == "release")
