@@ -418,3 +418,11 @@ def test_a_move_waits_for_an_update_that_may_be_rolled_back(cluster: Cluster, di
     wait_until("the move has ended", lambda: not cluster.active_transfers())
     assert cluster.node_of("data") == "w1"
     wait_until("the earlier release runs", lambda: project.inside("db", "echo release$RELEASE") == "release")
+
+
+def test_an_export_names_a_job_that_may_write_meanwhile(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.create_container_service("tidy", "exit", "--mount", "data:/data", "--mode", "replicated-job", "--schedule", "0 3 1 1 *")
+    cluster.goatctl("service", "scale", "db", 0)
+    warnings = cluster.attempt("volume", "export", "data", directory / "data.tar").stderr
+    assert "a task of tidy can write" in warnings and "of db" not in warnings

@@ -11,7 +11,7 @@ use rustix::fs::{AtFlags, Timespec, Timestamps};
 
 use super::{named, nested, unrecorded};
 use crate::client::{Client, NodeOperationsClient};
-use crate::cmd::changed_mounts::lost_paths;
+use crate::cmd::changed_mounts::{is_writing, lost_paths};
 use crate::cmd::copy::{PARTIAL, SAME_NAME, publish, publish_file};
 use crate::cmd::file::report;
 use crate::cmd::volume_sizes;
@@ -156,6 +156,12 @@ async fn warn_about_services(client: &Client, volume: &Volume) -> Result<(), Fai
             passing.extend(lost_paths(&nodes, &spec).cloned());
             passing.extend(anonymous_data(&spec).map(|mount| mount.target.clone()));
             let mounts = || spec.mounts.iter().filter(|mount| may_be_named(mount, &spec, &volume.name));
+            let may_write = service.replicas_running == 0 && !volume.is_spare && mounts().any(|mount| !mount.read_only);
+            if may_write && is_writing(client, &spec).await? {
+                print_stderr(&format!(
+                    "warning: a task of {name} can write this volume during the export, so its files may be of different moments"
+                ));
+            }
             for path in passing.iter().filter(|path| mounts().any(|mount| Path::new(path).starts_with(&mount.target))) {
                 print_stderr(&format!(
                     "warning: the export lacks the files of {name} in {path:?}, which are in a volume without a name"
