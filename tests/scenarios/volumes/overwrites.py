@@ -426,3 +426,8 @@ def test_an_export_names_a_job_that_may_write_meanwhile(cluster: Cluster, direct
     cluster.goatctl("service", "scale", "db", 0)
     warnings = cluster.attempt("volume", "export", "data", directory / "data.tar").stderr
     assert "a task of tidy can write" in warnings and "of db" not in warnings
+
+
+def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
+    (directory / "nothing").mkdir()
+    expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

@@ -131,6 +131,9 @@ async fn receive(
     }
     // An import without files is meant to empty the volume.
     let remedy = file_search::has_entries(dir).then_some("move the files there, or add it as an empty directory");
+    if remedy.is_none() {
+        job.warn(&format!("the import has no files, so it leaves {name} empty"));
+    }
     subpaths::check(job, order, name, dir, remedy).await?;
     inner_mounts::add_mount_points(job, name, dir).await?;
     if name.contains(COPY_INFIX) {
