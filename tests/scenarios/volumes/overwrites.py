@@ -431,3 +431,13 @@ def test_an_export_names_a_job_that_may_write_meanwhile(cluster: Cluster, direct
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")
+
+
+def test_a_volume_that_is_bound_into_another_one_counts_as_its_user(cluster: Cluster, directory: Path) -> None:
+    home = create_database(cluster)
+    (cluster.files("data") / "up").mkdir()
+    cluster.goatctl(*backup(directory, "--pause"))
+    mount = f"type=volume,source=up,target=/up,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={cluster.files('data')}/up"
+    cluster.create_container_service("up", ":", "--mount", mount, "--constraint", f"node.name=={home}")
+    for command in (["restore", "data", "--force"], ["move", "data"]):
+        expect(cluster.refusal("volume", *command), "mounts it by its path")

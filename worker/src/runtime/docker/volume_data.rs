@@ -55,12 +55,27 @@ fn is_path_of(dir: &Path, path: &Path) -> bool {
     path.starts_with(dir) || dir.parent() == Some(path)
 }
 
-/// Returns the sources with which these containers mount a volume by a path.
-async fn paths_into(runtime: &DockerRuntime, dir: PathBuf, containers: &[ContainerSummary]) -> BTreeSet<String> {
-    let mounts = containers.iter().filter_map(|container| container.mounts.as_ref()).flatten();
-    let binds = mounts.filter(|mount| mount.name.as_deref().is_none_or(str::is_empty));
+/// Returns the directories to which volumes are bound, by the names of those.
+async fn bound_directories(runtime: &DockerRuntime) -> Result<HashMap<String, String>, Error> {
+    let bound = |volume: Volume| {
+        let dir = volume_records::bound_directory(|key| volume.options.get(key))?.clone();
+        Some((volume.name, dir))
+    };
+    Ok(volumes::list_volumes(runtime, HashMap::new()).await?.into_iter().filter_map(bound).collect())
+}
+
+/// Returns the path of the node that a mount shows, unless it is a volume with a directory of its own.
+fn path_of<'a>(mount: &'a MountPoint, bound: &'a HashMap<String, String>) -> Option<&'a String> {
+    match mount.name.as_deref() {
+        None | Some("") => mount.source.as_ref(),
+        Some(name) => bound.get(name),
+    }
+}
+
+/// Returns those of the paths that lead into the directory of a volume.
+async fn paths_into(runtime: &DockerRuntime, dir: PathBuf, paths: BTreeSet<String>) -> BTreeSet<String> {
     let (mut found, mut others): (BTreeSet<String>, BTreeSet<String>) =
-        binds.filter_map(|mount| mount.source.clone()).partition(|source| is_path_of(&dir, Path::new(source)));
+        paths.into_iter().partition(|source| is_path_of(&dir, Path::new(source)));
     let linked = async {
         let turn = runtime.volumes.link_lookup.clone().lock_owned().await;
         let resolve = move || {
@@ -163,13 +178,16 @@ impl VolumeData for DockerRuntime {
         fill::wait_for_end(self, name).await;
         let mut listed = list_containers(self, Vec::new(), false).await?;
         let volume = volume_records::inspect(self, name).await?;
+        let bound = bound_directories(self).await?;
+        let mounts = listed.iter().flat_map(|container| container.mounts.iter().flatten());
+        let all_paths = mounts.filter_map(|mount| path_of(mount, &bound).cloned()).collect();
         let paths = match volume.as_ref().and_then(volume_records::plain_dir) {
-            Some(dir) => paths_into(self, dir.to_owned(), &listed).await,
+            Some(dir) => paths_into(self, dir.to_owned(), all_paths).await,
             None => BTreeSet::new(),
         };
         let has_name = |mount: &MountPoint| mount.name.as_deref() == Some(name);
         let is_of_volume =
-            |mount: &MountPoint| has_name(mount) || mount.source.as_ref().is_some_and(|source| paths.contains(source));
+            |mount: &MountPoint| has_name(mount) || path_of(mount, &bound).is_some_and(|path| paths.contains(path));
         listed.retain(|container| has_mount(container, is_of_volume));
         let ended = inspect::ended_among(self, &listed).await?;
         listed.retain(|container| {
