@@ -441,3 +441,14 @@ def test_a_volume_that_is_bound_into_another_one_counts_as_its_user(cluster: Clu
     cluster.create_container_service("up", ":", "--mount", mount, "--constraint", f"node.name=={home}")
     for command in (["restore", "data", "--force"], ["move", "data"]):
         expect(cluster.refusal("volume", *command), "mounts it by its path")
+
+
+def test_a_restore_that_begins_during_the_checks_of_a_backup_keeps_its_own(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, "--pause", "--keep-last", "1"))
+    (wanted,) = cluster.read("volume", "backups", "data")
+    (cluster.files("data") / "db").write_text("evil")
+    cluster.goatctl(*backup(directory, "--detach"))
+    wait_until("the backup is checked", lambda: cluster.read("volume", "transfers")[-1]["phase"] == "finishing", longest_pause=0.05)
+    cluster.goatctl("volume", "restore", "data", "--as", "check", "--backup", wanted["id"])
+    assert (cluster.files("check") / "db").read_text() == "rows"

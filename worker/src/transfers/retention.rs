@@ -68,8 +68,12 @@ pub(super) async fn run(
         return Ok(false);
     }
     // The checks may have taken minutes.
-    if !matches!(job.order().work, Some(Work::Backup(newest)) if newest.settings == order.settings) {
-        postpone(job, "the settings have changed meanwhile");
+    let late_reason = match job.order().work {
+        Some(Work::Backup(newest)) if newest.settings == order.settings => reason_to_keep(job, &newest, &snapshots),
+        _ => Some("the settings have changed meanwhile"),
+    };
+    if let Some(reason) = late_reason {
+        postpone(job, reason);
         return Ok(false);
     }
     job.note("deleting old backups");
