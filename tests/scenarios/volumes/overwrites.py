@@ -452,3 +452,12 @@ def test_a_restore_that_begins_during_the_checks_of_a_backup_keeps_its_own(clust
     wait_until("the backup is checked", lambda: cluster.read("volume", "transfers")[-1]["phase"] == "finishing", longest_pause=0.05)
     cluster.goatctl("volume", "restore", "data", "--as", "check", "--backup", wanted["id"])
     assert (cluster.files("check") / "db").read_text() == "rows"
+
+
+def test_an_import_says_that_a_group_can_no_longer_write(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.files("data").chmod(0o775)
+    (directory / "files").mkdir(mode=0o755)
+    (directory / "files/db").write_text("new")
+    ended = cluster.attempt("volume", "import", "data", directory / "files", "--force", "--monitor", "0")
+    expect(ended.stderr, "had the group 0 and the mode 775")

@@ -1,6 +1,7 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
 use std::collections::HashMap;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
@@ -88,7 +89,7 @@ async fn receive(
 ) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
     let had_files = replaced.as_deref().is_some_and(is_offered_files);
-    let earlier_owner = replaced.as_deref().and_then(|dir| dir.metadata().ok()).map(|root| (root.uid(), root.gid()));
+    let earlier_root = replaced.as_deref().and_then(|dir| dir.metadata().ok());
     let root = dir.to_owned();
     let tree = blocking(move || {
         // An earlier agent may have left a part of the files.
@@ -126,7 +127,7 @@ async fn receive(
         ));
     }
     let root = dir.to_owned();
-    if let Some(doubt) = blocking(move || Ok(doubt_about(&root, earlier_owner)?)).await? {
+    if let Some(doubt) = blocking(move || Ok(doubt_about(&root, earlier_root.as_ref())?)).await? {
         job.warn(&doubt);
     }
     // An import without files is meant to empty the volume.
@@ -157,9 +158,25 @@ fn is_around_data(dir: &Path) -> std::io::Result<bool> {
     Ok(true)
 }
 
+/// Whether users who could write a directory through its group, or as anyone, cannot write its replacement in that way.
+fn loses_shared_access(earlier: &Metadata, new: &Metadata) -> bool {
+    let group_writes = |root: &Metadata| root.mode() & 0o020 != 0 && root.gid() == earlier.gid();
+    let anyone_writes = |root: &Metadata| root.mode() & 0o002 != 0;
+    !anyone_writes(new) && (anyone_writes(earlier) || (group_writes(earlier) && !group_writes(new)))
+}
+
 /// Returns why tasks may be unable to use the imported files.
-fn doubt_about(dir: &Path, earlier_owner: Option<(u32, u32)>) -> std::io::Result<Option<String>> {
-    let owner = dir.metadata()?.uid();
+fn doubt_about(dir: &Path, earlier_root: Option<&Metadata>) -> std::io::Result<Option<String>> {
+    let root = dir.metadata()?;
+    let (owner, earlier_owner) = (root.uid(), earlier_root.map(|root| (root.uid(), root.gid())));
+    if let Some(earlier) = earlier_root.filter(|earlier| earlier.uid() == 0 && loses_shared_access(earlier, &root)) {
+        return Ok(Some(format!(
+            "the volume had the group {} and the mode {:o}, which let others than its owner write; if its tasks cannot write now, \
+             import the directory with their user as --owner",
+            earlier.gid(),
+            earlier.mode() & 0o7777
+        )));
+    }
     // tar gives root the directories for which an archive has no entry.
     let is_of_root = |entry: &std::fs::DirEntry| {
         Ok(entry.file_type()?.is_dir() && entry.metadata()?.uid() == 0 && entry.file_name() != "lost+found")
