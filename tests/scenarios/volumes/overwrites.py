@@ -443,6 +443,7 @@ def test_a_volume_that_is_bound_into_another_one_counts_as_its_user(cluster: Clu
         expect(cluster.refusal("volume", *command), "mounts it by its path")
 
 
+@pytest.mark.full
 def test_a_restore_that_begins_during_the_checks_of_a_backup_keeps_its_own(cluster: Cluster, directory: Path) -> None:
     create_database(cluster)
     cluster.goatctl(*backup(directory, "--pause", "--keep-last", "1"))
