@@ -321,15 +321,13 @@ pub fn may_create(state: &State, row: &Transfer, store: &BackupStore) -> bool {
     })
 }
 
-/// Whether a restore or a load reads a store now, so that no backup in it may be deleted.
+/// Whether a restore or a load reads a store, or waits to do that, so that no backup in it may be deleted.
 pub fn is_being_read(state: &State, repository: &str) -> bool {
     let reads = |row: &Transfer| {
         row.work.kind() != TransferKind::Backup
             && row.work.store().is_some_and(|store| store.place() == place_of(repository))
     };
-    state
-        .active_transfers()
-        .any(|row| reads(row) && row.phase == TransferPhase::Preparing && earlier_backup(state, row).is_none())
+    state.active_transfers().any(|row| reads(row) && row.phase == TransferPhase::Preparing)
 }
 
 /// Returns the transfers in which a node takes part now.

@@ -33,7 +33,9 @@ impl State {
     /// Refuses a volume that a transfer in progress has.
     pub fn check_no_transfer(&self, volume: &str) -> Result<(), Refusal> {
         let Some(other) = self.transfer_of(volume) else { return Ok(()) };
-        refuse(format!("{} is in progress; wait for it, or run `goatctl volume cancel {volume}`", other.title()))
+        let risk =
+            if matches!(other.work, TransferWork::Backup(_)) { "; it may delete old backups when it ends" } else { "" };
+        refuse(format!("{} is in progress; wait for it, or run `goatctl volume cancel {volume}`{risk}", other.title()))
     }
 
     /// Returns the transfer in progress that has a volume.
