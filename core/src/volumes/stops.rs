@@ -1,6 +1,9 @@
-//! Tells from a task's exit code whether its program had the chance to save its data.
+//! Tells what the stop of a task has cost: the chance to save its data, or work that now runs twice.
 
-use crate::model::ServiceSpec;
+use super::groups::slots_mounting;
+use crate::model::transfer::{Transfer, TransferPhase};
+use crate::model::{Cause, ServiceSpec, Task};
+use crate::state::State;
 
 /// The exit codes of a container after SIGKILL and SIGTERM.
 const KILLED_CODE: i32 = 137;
@@ -20,6 +23,24 @@ pub(super) fn problem(spec: &ServiceSpec, exit_code: i32, copy: &str) -> Option<
         }
         _ => None,
     }
+}
+
+/// Names a service outside of a stack that may be meant to run once. No transfer waits for it, since servers have such specs, too.
+pub(super) fn repeated_work(state: &State, row: &Transfer) -> Option<String> {
+    if !row.work.stops_tasks() || !matches!(row.phase, TransferPhase::Copying | TransferPhase::Finishing) {
+        return None;
+    }
+    // The successor of an earlier transfer has been named by that one.
+    let was_interrupted = |task: &Task| task.stop_cause == Some(Cause::Transfer) && task.cause != Cause::Transfer;
+    slots_mounting(state, &row.volumes).into_iter().find_map(|(task, spec)| {
+        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
+        (spec.stack().is_none() && spec.runs_once() && was_interrupted(ended)).then(|| {
+            format!(
+                "{} was stopped, and starts again from its beginning; if it must run only once, make it a job",
+                spec.name
+            )
+        })
+    })
 }
 
 /// Whether a command is a shell with a script of several commands, which neither replaces the shell nor handles signals.

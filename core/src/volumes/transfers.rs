@@ -384,7 +384,8 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }
-    if let Some(warning) = unclean_stop(state, row).filter(|_| state.format() >= LIVES_FORMAT) {
+    let warnings = unclean_stop(state, row).into_iter().chain(stops::repeated_work(state, row));
+    for warning in warnings.filter(|_| state.format() >= LIVES_FORMAT) {
         progress.warning = with_warning(&progress.warning, &warning);
     }
     // A failure has no progress, so the findings about a backup are recorded first.

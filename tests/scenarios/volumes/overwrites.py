@@ -462,3 +462,9 @@ def test_an_import_says_that_a_group_can_no_longer_write(cluster: Cluster, direc
     (directory / "files/db").write_text("new")
     ended = cluster.attempt("volume", "import", "data", directory / "files", "--force", "--monitor", "0")
     expect(ended.stderr, "had the group 0 and the mode 775")
+
+
+def test_a_backup_names_the_work_that_it_has_made_run_twice(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "--restart", "no")
+    expect(cluster.attempt(*backup(directory, "--stop")).stderr, "db was stopped, and starts again from its beginning")
+    assert "starts again" not in cluster.attempt(*backup(directory, "--stop")).stderr
