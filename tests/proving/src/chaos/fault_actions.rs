@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use goat_system::clock::now_ms;
 use goat_testcluster::cluster::layout::{daemon_of, number_of};
+use goat_testcluster::cluster::leftovers::containers_of;
 use goat_testcluster::cluster::network_proxy::LinkRule;
 use goat_testcluster::cluster::{daemons, tracer, volumes};
 use goat_testcluster::patience::Patience;
@@ -137,7 +138,10 @@ pub(super) async fn end_daemon(
     until: Instant,
 ) -> anyhow::Result<()> {
     let daemon = daemon_of(worker);
-    let kind = if env.is_live_restore { CauseKind::DaemonOnly } else { CauseKind::DaemonAndContainers };
+    // In spite of live-restore, Docker's `Daemon.Shutdown` stops the containers that are starting if none runs yet.
+    let layout = env.cluster.layout();
+    let is_idle = is_graceful && containers_of(layout, layout.find(worker)?, false).await.is_ok_and(|it| it.is_empty());
+    let kind = if env.is_live_restore && !is_idle { CauseKind::DaemonOnly } else { CauseKind::DaemonAndContainers };
     let cause = env.causes.begin(kind, worker);
     let result = match is_graceful {
         true => env.cluster.stop(&daemon).await,
