@@ -180,8 +180,10 @@ fn read_options(root: &Field<'_>, rules: Rules) -> StackOptions {
             ("ports", Some(mode @ ("host" | "ingress"))) => options.has_ingress_ports = mode == "ingress",
             ("paths", Some(place @ ("node" | "project"))) => options.sends_paths = place == "project",
             ("ports" | "paths", _) => field.error("expected `ports: host` or ingress, and `paths: project` or node"),
+            (ignored::KEY | "backup", _) => {}
             // Files also keep anchors here.
-            _ => {}
+            _ if field.is_mapping() && key != "backups" => {}
+            _ => field.warn(format!("has no effect; the keys here are ports, paths and {}", ignored::KEY)),
         }
     }
     options

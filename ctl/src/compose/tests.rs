@@ -154,6 +154,8 @@ fn misplaced_settings_for_backups_get_a_warning() {
     for (volumes, expected) in [
         ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),
         ("{data: {}}\nx-goat: {backup: false}", "x-goat.backup: has no effect here"),
+        ("{data: {}}\nx-goat: {backups: {store: /srv}}", "x-goat.backups: has no effect; the keys here are"),
+        ("{data: {}}\nx-goat: {send-ignored: [uploads]}", "x-goat.send-ignored: has no effect; the keys here are"),
         ("{data: {x-goat.backup: false}}", "volumes.data.x-goat.backup: has no effect; write `x-goat: {backup: ...}`"),
         ("{data: {x-goat-backup: false}}", "volumes.data.x-goat-backup: has no effect; write `x-goat: {backup: ...}`"),
         ("{data: {x-GOAT: {backup: false}}}", "volumes.data.x-GOAT: has no effect; write `x-goat`"),
