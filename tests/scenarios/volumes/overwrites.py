@@ -428,6 +428,22 @@ def test_an_export_names_a_job_that_may_write_meanwhile(cluster: Cluster, direct
     assert "a task of tidy can write" in warnings and "of db" not in warnings
 
 
+def test_an_export_warns_of_an_empty_volume_and_of_a_failed_load(cluster: Cluster, directory: Path) -> None:
+    def warnings(archive: str) -> str:
+        export = cluster.attempt("volume", "export", "data", directory / archive)
+        assert export.returncode == 0, export.stderr
+        return export.stderr
+
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    expect(warnings("empty.tar"), "so the export has no data")
+    (cluster.files("data") / "db").write_text("rows")
+    cluster.goatctl(*backup(directory, *DUMP))
+    whole = warnings("whole.tar")
+    assert "no data" not in whole and "its backups" not in whole
+    cluster.refusal("volume", "restore", "data", "--force", "--load", "sh -c 'head -c 2 >/data/db; exit 1'")
+    expect(warnings("part.tar"), "does not have the data of its backups")
+
+
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

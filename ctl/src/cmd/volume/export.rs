@@ -9,7 +9,7 @@ use goat_core::model::volume::{anonymous_data, may_be_named};
 use goat_proto::v1::{ArchivePart, ExportVolumeRequest, Volume};
 use rustix::fs::{AtFlags, Timespec, Timestamps};
 
-use super::{named, nested, unrecorded};
+use super::{backup, named, nested, unrecorded};
 use crate::client::{Client, NodeOperationsClient};
 use crate::cmd::changed_mounts::{is_writing, lost_paths};
 use crate::cmd::copy::{PARTIAL, SAME_NAME, publish, publish_file};
@@ -49,7 +49,9 @@ pub async fn export(
             .with_hint("name a new directory or file"));
     }
     check_is_elsewhere(destination)?;
-    check_is_original(&volume, &volume_sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await)?;
+    let sizes = volume_sizes::measure_for_decision(client, std::slice::from_ref(&volume)).await;
+    check_is_original(&volume, &sizes)?;
+    warn_about_data(client, &volume, &sizes).await;
     warn_about_services(client, &volume).await?;
     if is_stdout {
         // Unlike a list, an archive is of no use if its reader has ended early.
@@ -138,6 +140,22 @@ fn check_is_original(copy: &Volume, sizes: &volume_sizes::Sizes) -> Result<(), F
     }
     print_stderr(&format!("warning: {name} was deleted on {node}, so what has its name now may lack the earlier data"));
     Ok(())
+}
+
+/// Warns if the export may not have the data that its user wants to keep.
+async fn warn_about_data(client: &Client, copy: &Volume, sizes: &volume_sizes::Sizes) {
+    let Volume { name, node, .. } = copy;
+    if sizes.bytes_of(copy) == Some(0) {
+        print_stderr(&format!("warning: {name} is empty on {node}, so the export has no data"));
+    }
+    // A role may allow the export, and not the list of backups.
+    let backups = backup::stored(client, name).await.ok().flatten();
+    if !copy.is_spare && backups.is_some_and(|row| row.awaits_restore) {
+        print_stderr(&format!(
+            "warning: {name} does not have the data of its backups, as after an empty start or a failed load, so check the export \
+             before you rely on it"
+        ));
+    }
 }
 
 async fn warn_about_services(client: &Client, volume: &Volume) -> Result<(), Failure> {
