@@ -19,14 +19,13 @@ use tracing::{debug, warn};
 
 use super::commands::{KillQueue, MarkedCommand, TransferCommand, mark_prefix};
 pub(super) use super::error::Error;
+use super::output::KILLED;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
 use crate::runtime::{LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
 use crate::task::TaskMeta;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The exit code after SIGKILL, as for lack of memory.
-const KILLED: i32 = 137;
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;

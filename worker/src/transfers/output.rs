@@ -6,6 +6,8 @@ use goat_core::model::transfer::COMMAND_FAILURE;
 
 use super::error::Error;
 
+/// The exit code after SIGKILL, as for lack of memory.
+pub(super) const KILLED: i32 = 137;
 /// The length of the end that is kept, and of the first report of an error.
 const MAX_TAIL_BYTES: usize = 700;
 const MAX_LINE_BYTES: usize = 200;
@@ -273,7 +275,8 @@ impl ErrorOutput {
     pub fn check(&mut self, what: &str, code: i32) -> Result<(), Error> {
         self.end_line();
         if code != 0 {
-            return Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}{code}: {}", self.reason())));
+            let cause = if code == KILLED { " (killed, as when its task stops or memory runs out)" } else { "" };
+            return Err(Error::permanent(format!("the {what} {COMMAND_FAILURE}{code}{cause}: {}", self.reason())));
         }
         let Some(first) = &self.first_failure else { return Ok(()) };
         let errors =
@@ -291,6 +294,13 @@ mod tests {
         // Lines arrive in any pieces.
         output.as_bytes().chunks(7).for_each(|piece| errors.add(piece));
         errors.check("load", 0).map_err(|error| error.text)
+    }
+
+    #[test]
+    fn a_killed_command_gets_its_likely_causes() {
+        let text = |code| ErrorOutput::default().check("dump", code).expect_err("it has failed").text;
+        assert!(text(KILLED).contains("137 (killed, as when its task stops or memory runs out): "));
+        assert!(!text(1).contains("killed"));
     }
 
     #[test]
