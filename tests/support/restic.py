@@ -36,11 +36,11 @@ def locks(store: Path) -> list[Path]:
     return [path for path in (store / "locks").iterdir() if "tmp" not in path.name]
 
 
-def installed_weed() -> str:
-    """Returns the path of SeaweedFS, or skips the test."""
-    path = run(TOOLS / "conda", "weed", "install", timeout=600).strip() or shutil.which("weed")
+def installed(program: str) -> str:
+    """Returns the path of conda-forge's build of a program, or else of the machine's, or skips the test."""
+    path = run(TOOLS / "conda", program, "install", timeout=600).strip() or shutil.which(program)
     if not path:
-        pytest.skip("requires weed")
+        pytest.skip(f"requires {program}")
     return path
 
 

@@ -33,6 +33,7 @@ mod restore;
 mod retention;
 mod sizes;
 mod source;
+mod space;
 mod spool;
 mod staging;
 mod stopped_tasks;

@@ -8,7 +8,7 @@ import pytest
 from support.cluster import Cluster
 from support.programs import expect, run
 from support.projects import IDLE, project_cluster
-from support.restic import PASSWORD, installed_weed, seaweedfs
+from support.restic import PASSWORD, installed, seaweedfs
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic
 @pytest.fixture(scope="module")
 def server(programs: Path) -> Iterator[tuple[Cluster, str]]:
     """A cluster whose service `db` has a row, and a bucket that it may use."""
-    weed = installed_weed()
+    weed = installed("weed")
     with project_cluster(programs) as cluster, seaweedfs(weed, cluster.root / "s3") as (bucket, credentials):
         cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
         cluster.goatctl("secret", "create", "s3", "-", stdin=credentials)

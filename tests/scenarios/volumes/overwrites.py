@@ -444,6 +444,14 @@ def test_an_export_warns_of_an_empty_volume_and_of_a_failed_load(cluster: Cluste
     expect(warnings("part.tar"), "does not have the data of its backups")
 
 
+def test_an_import_warns_if_others_cannot_read_the_volume(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    (directory / "private").mkdir(mode=0o700)
+    (directory / "private/page").write_text("text")
+    imported = cluster.attempt("volume", "import", "data", directory / "private", "--force", "--monitor", "0")
+    expect(imported.stderr, "the mode 700, so other users cannot read it")
+
+
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

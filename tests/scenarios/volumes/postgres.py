@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
 from support.programs import attempt, run
-from support.restic import PASSWORD, installed_weed, seaweedfs
+from support.restic import PASSWORD, installed, seaweedfs
 from support.waiting import wait_until
 
 MOVES = 20
@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic
 
 @pytest.fixture(scope="module")
 def weed() -> str:
-    return installed_weed()
+    return installed("weed")
 
 
 @pytest.fixture

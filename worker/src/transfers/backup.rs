@@ -1,6 +1,7 @@
 //! The phases of a backup. No snapshot stays whose files were written while they were read, or whose dump has failed.
 
 mod rewinds;
+mod shared_disk;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use goat_proto::v1::{BackupOrder, TransferOrder};
 use goat_tree_copy::Tree;
 use tokio::sync::{Notify, oneshot};
 
+use self::shared_disk::within_space;
 use super::job::{Error, Job, blocking, life_of};
 use super::restic::process::{Process, is_full, is_locked, is_silent, with_temporary_remedy};
 use super::restic::snapshot::{DOUBTFUL_TAG, Origin, Snapshot, catalogue};
@@ -320,14 +322,14 @@ async fn save_files(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) 
         job.warn(&format!("{name} is empty; check that it is mounted where the program writes its data"));
     }
     let mut process = restic.start_backup(name, tags, Some(&dir), false)?;
-    let mut saved = follow_files(job, restic, &mut process).await;
+    let mut saved = within_space(job, restic, name, follow_files(job, restic, &mut process)).await;
     if let Err(error) = &saved
         && process.has_damaged_parent()
     {
         forget_incomplete(job, restic, error).await?;
         job.warn("an earlier backup in the store is damaged, so all files were read; `restic check` names it");
         process = restic.start_backup(name, tags, Some(&dir), true)?;
-        saved = follow_files(job, restic, &mut process).await;
+        saved = within_space(job, restic, name, follow_files(job, restic, &mut process)).await;
     }
     drop(process);
     // A paused task that is stopped continues, and writes until its end.
@@ -384,7 +386,8 @@ async fn save_dump(
         }
         Ok((process, doubt))
     };
-    let ((), (mut process, doubt)) = try_join(dump::run(job, order, name, &spool, sender), send).await?;
+    let dumped = try_join(dump::run(job, order, name, &spool, sender), send);
+    let ((), (mut process, doubt)) = within_space(job, restic, name, dumped).await?;
     // The task may have started only after the first check.
     rewinds::check_life(job, name, &backup.expected_lives).await?;
     process.close_input();

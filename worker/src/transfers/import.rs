@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use super::first_fill::{is_offered_files, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
-use super::{file_search, inner_mounts, subpaths, tar};
+use super::{file_search, inner_mounts, space, subpaths, tar};
 use crate::runtime::COPY_INFIX;
 
 /// Time within which the client must begin, and send each further part.
@@ -24,6 +24,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const BUFFER_BYTES: usize = 64 << 10;
 /// The disk is measured after each so many bytes.
 const MEASURED_BYTES: u64 = 16 << 20;
+/// An archive that is smaller than this needs no reserve, so that one without files can empty a volume on a full disk.
+const EMPTY_ARCHIVE_BYTES: u64 = 64 << 10;
 
 /// The archive that a client sends, and the way to answer it.
 #[derive(Debug)]
@@ -106,12 +108,12 @@ async fn receive(
     });
     let tree = tree.await?;
     let mut unpacking = tar::unpack(dir)?;
-    let mut measured_bytes = 0;
+    let mut measured_bytes = EMPTY_ARCHIVE_BYTES;
     let count = |bytes| {
         job.set_bytes(bytes, 0);
         if bytes >= measured_bytes {
             measured_bytes = bytes + MEASURED_BYTES;
-            staging::check_space(&tree, 0)?;
+            space::check(&tree, 0)?;
         }
         Ok(())
     };
@@ -175,6 +177,16 @@ fn doubt_about(dir: &Path, earlier_root: Option<&Metadata>) -> std::io::Result<O
              import the directory with their user as --owner",
             earlier.gid(),
             earlier.mode() & 0o7777
+        )));
+    }
+    let anyone_enters = |root: &Metadata| root.mode() & 0o001 != 0;
+    if earlier_root.is_some_and(|earlier| earlier.uid() == owner && anyone_enters(earlier))
+        && !anyone_enters(&root)
+        && file_search::has_entries(dir)
+    {
+        return Ok(Some(format!(
+            "the volume now has the mode {:o}, so other users cannot read it; if its tasks must, import the directory with the mode 755",
+            root.mode() & 0o7777
         )));
     }
     // tar gives root the directories for which an archive has no entry.

@@ -20,10 +20,11 @@ use goat_tree_copy::Tree;
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 use super::entrypoint::initialized_task;
-use super::job::{Error, Job, blocking};
+use super::job::{Error, Job, blocking, mebibytes};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
 use super::sizes::warn_of_tiny_dump;
+use super::space;
 use crate::task::TaskMeta;
 
 /// Runs its arguments, and ends its output with the number of bytes that they have not read.
@@ -64,7 +65,11 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let own_life = Some(LifeId::beginning_with(job.id.bits(), name));
     job.machine.record_new_data(order, name, own_life).await;
     job.note("loading the dump");
-    pass(job, &task, order.command.clone(), dump, has_count).await.map_err(|error| in_doubt(&error.text))?;
+    let loaded = tokio::select! {
+        loaded = pass(job, &task, order.command.clone(), dump, has_count) => loaded,
+        error = fills_disk(job, name) => Err(error),
+    };
+    loaded.map_err(|error| in_doubt(&error.text))?;
     let outcome = watch.map(|watch| watch.outcome(&order.command.join(" ")));
     if outcome == Some(redis::Outcome::Unconfirmed) {
         job.warn("the load has written dump.rdb, and GOAT cannot see whether the next server reads it; check `redis-cli dbsize` after its start");
@@ -93,6 +98,15 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     job.machine.record_new_data(order, name, life).await;
     job.machine.set_incomplete(name, life == own_life).await;
     Ok(())
+}
+
+/// Returns when the volume's disk is about to be full. A database can still roll back then, but may not start on a full one.
+async fn fills_disk(job: &Job<'_>, name: &str) -> Error {
+    let dir = job.machine.files_of(name).await.ok().flatten();
+    let free = mebibytes(space::run_out(dir.and_then(|dir| Tree::open(&dir).ok())).await);
+    Error::permanent(format!(
+        "the load was ended with {free} left on the disk of {name}; make room for a second copy of the data, and for its log"
+    ))
 }
 
 /// A command such as tar does not sync its files. A load also works if the agent cannot reach them.

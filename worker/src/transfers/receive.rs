@@ -16,9 +16,9 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::job::{Error, Job, blocking, life_of, log_step};
-use super::mapped_owners;
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
+use super::{mapped_owners, space};
 use crate::resources::disk::DiskSpace;
 
 /// Bytes that may be on their way.
@@ -159,18 +159,18 @@ impl VolumeReceiver {
                 Some(receiver) => receiver,
                 None => Receiver::new(Tree::open(&dir)?),
             };
-            let space = Tree::open(&dir)?;
+            let disk = Tree::open(&dir)?;
             // The first pass creates all entries at once. A later one has most of its inodes already.
             if std::fs::read_dir(&dir)?.next().is_none()
-                && let Some(disk) = DiskSpace::measure(&dir)
+                && let Some(inodes) = DiskSpace::measure(&dir)
             {
-                check_inodes(disk, &entries)?;
+                check_inodes(inodes, &entries)?;
             }
             let pass = receiver.prepare(entries, writers)?;
-            staging::check_space(&space, pass.growth_bytes)?;
+            space::check(&disk, pass.growth_bytes)?;
             // The other side is gone only if the pass was given up.
             let _ = to_sender.send(pass.ranges().cloned().collect::<Vec<_>>());
-            write_parts(pass, &mut parts, &counter).map(|()| receiver)
+            write_parts(pass, &disk, &mut parts, &counter).map(|()| receiver)
         });
         let read = async {
             let Ok(ranges) = ranges.await else { return Ok(()) };
@@ -206,11 +206,16 @@ fn check_inodes(disk: DiskSpace, entries: &[TreeEntry]) -> Result<(), Error> {
 
 fn write_parts(
     mut pass: Pass<'_>,
+    disk: &Tree,
     parts: &mut mpsc::Receiver<FileParts>,
     counter: &watch::Sender<(u64, u64)>,
 ) -> Result<(), Error> {
     counter.send_replace((0, pass.changed_bytes));
     while let Some(FileParts { parts }) = parts.blocking_recv() {
+        // Tasks and other transfers may have taken the space since the check of the whole pass.
+        if space::check(disk, 0).is_err() {
+            space::check(disk, pass.changed_bytes.saturating_sub(pass.written_bytes))?;
+        }
         parts.into_iter().filter_map(|part| part.part).try_for_each(|part| pass.write(part))?;
         counter.send_replace((pass.written_bytes, pass.changed_bytes));
     }

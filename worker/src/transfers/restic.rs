@@ -327,10 +327,19 @@ impl<'a> Restic<'a> {
     }
 
     pub async fn size_of(&self, snapshot: &str) -> Result<u64, Error> {
-        let stats = self.run(&["--no-lock", "stats", "--json", snapshot], LONG_TIMEOUT).await?;
+        self.count_bytes(snapshot, "restore-size").await
+    }
+
+    /// Returns the size of a backup without its holes, and without contents that it has several times.
+    pub async fn distinct_bytes(&self, snapshot: &str) -> Result<u64, Error> {
+        self.count_bytes(snapshot, "raw-data").await
+    }
+
+    async fn count_bytes(&self, snapshot: &str, mode: &str) -> Result<u64, Error> {
+        let stats = self.run(&["--no-lock", "stats", "--json", snapshot, "--mode", mode], LONG_TIMEOUT).await?;
         // restic 0.19.0 prints its progress first.
         let json = serde_json::from_str::<serde_json::Value>(stats.trim_start_matches(|c| c != '{'));
-        let size = json.ok().and_then(|stats| stats["total_size"].as_u64());
+        let size = json.ok().and_then(|it| it["total_uncompressed_size"].as_u64().max(it["total_size"].as_u64()));
         size.ok_or_else(|| Error::permanent(format!("restic has named no size: {stats:.200}")))
     }
 

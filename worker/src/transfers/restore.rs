@@ -15,10 +15,10 @@ use super::job::{Error, Job, blocking, life_of, log_step};
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::restic::{KEEP_HOLES, Restic};
 use super::staging::{self, Staged};
-use super::{file_search, inner_mounts, load, subpaths};
+use super::{file_search, inner_mounts, load, space, subpaths};
 
-/// Interval at which the disk is measured during a download.
-const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval at which the progress of a download is reported.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(
     job: &Job<'_>,
@@ -192,28 +192,20 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
         ..error
     };
     let total_bytes = match backup.size_bytes {
-        Some(bytes) if staging::check_space(&tree, bytes).is_ok() => bytes,
+        Some(bytes) if space::check(&tree, bytes).is_ok() => bytes,
         // The recorded size counts a file once for each of its hard links.
         _ => restic.size_of(&backup.id).await.map_err(damaged)?,
     };
     let options = restic.restore_options().await?;
-    staging::check_space(&tree, if options.contains(&KEEP_HOLES) { 0 } else { total_bytes })?;
-    let free_bytes = tree.free_bytes()?;
-    let measure = async {
-        loop {
-            tokio::time::sleep(MEASURE_INTERVAL).await;
-            let done_bytes = free_bytes.saturating_sub(tree.free_bytes()?).min(total_bytes);
-            job.set_bytes(done_bytes, total_bytes);
-            // Holes need no space, so the download continues until it reaches the reserve. The error names all that is missing.
-            let has_reached_reserve = staging::check_space(&tree, 0).is_err();
-            if has_reached_reserve {
-                staging::check_space(&tree, total_bytes - done_bytes)?;
-            }
-        }
-    };
+    if options.contains(&KEEP_HOLES) && space::check(&tree, total_bytes).is_err() {
+        // Holes need no space. restic allocates a file without any at once, so it would fill the disk before that is measured.
+        space::check(&tree, restic.distinct_bytes(&backup.id).await.map_err(damaged)?.min(total_bytes))?;
+    } else {
+        space::check(&tree, total_bytes)?;
+    }
     tokio::select! {
         restored = restic.restore(&backup.id, &root, &options) => restored.map_err(damaged)?,
-        failed = measure => return failed,
+        failed = measure_download(job, &tree, total_bytes) => return failed,
     }
     job.set_bytes(total_bytes, total_bytes);
     log_step(job.id, "download");
@@ -224,4 +216,18 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
     std::fs::rename(files, dir)?;
     log_step(job.id, "rename");
     blocking(move || Ok(tree.sync()?)).await
+}
+
+/// Reports the progress of a download. Returns only if it reaches the disk's reserve, with an error that names all that is missing.
+async fn measure_download(job: &Job<'_>, disk: &Tree, total_bytes: u64) -> Result<(), Error> {
+    let (free_bytes, reserve_bytes) = (disk.free_bytes()?, space::reserve_bytes(disk)?);
+    loop {
+        let reserve = tokio::time::timeout(PROGRESS_INTERVAL, space::fall_below(disk, reserve_bytes)).await;
+        let done_bytes = free_bytes.saturating_sub(disk.free_bytes()?).min(total_bytes);
+        job.set_bytes(done_bytes, total_bytes);
+        if let Ok(reached) = reserve {
+            reached?;
+            space::check(disk, total_bytes - done_bytes)?;
+        }
+    }
 }

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::job::{Error, blocking};
-use super::staging::check_space;
+use super::space;
 
 const PART_BYTES: u64 = 1 << 20;
 /// More than the pipes and the socket between a command and the agent hold. So much may also wait on a disk that is almost full.
@@ -61,7 +61,7 @@ impl Spool {
     pub async fn append(&self, data: Bytes) -> Result<(), Error> {
         let began = Instant::now();
         let has_room =
-            |at: &Positions| at.written - at.passed_on < IN_TRANSIT_BYTES || check_space(&self.disk, 0).is_ok();
+            |at: &Positions| at.written - at.passed_on < IN_TRANSIT_BYTES || space::check(&self.disk, 0).is_ok();
         let offset = self.wait_for(has_room).await.written;
         let has_stalled = began.elapsed() >= SAFE_WAIT;
         let length = data.len() as u64;

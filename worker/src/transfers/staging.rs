@@ -24,14 +24,10 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::first_fill::mark_as_filled;
-use super::job::{Error, Job, Machine, blocking, dir_of, log_step, mebibytes};
+use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
 use super::{file_search, image_volumes, mapped_owners, stopped_tasks};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
-
-/// Disk space that a transfer leaves to the node's tasks, and the part of a small disk that it leaves instead.
-const RESERVE_BYTES: u64 = 256 << 20;
-const DISK_PARTS: u64 = 20;
 
 /// The mark of complete files.
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,19 +61,6 @@ impl Mark {
     fn is_of(&self, dir: &Path) -> Result<bool, Error> {
         Ok(inode(dir)? == Some(self.inode))
     }
-}
-
-/// Refuses to write this many bytes if the disk would be almost full.
-pub(super) fn check_space(tree: &Tree, bytes: u64) -> Result<(), Error> {
-    let free_bytes = tree.free_bytes()?;
-    let reserve_bytes = RESERVE_BYTES.min(tree.disk_bytes()? / DISK_PARTS);
-    if bytes.saturating_add(reserve_bytes) <= free_bytes {
-        return Ok(());
-    }
-    let [needed, reserve, free] = [bytes, reserve_bytes, free_bytes].map(mebibytes);
-    Err(Error::permanent(format!(
-        "the target has no space: {needed} more and a reserve of {reserve} are needed, and {free} are free; make room, or choose another node"
-    )))
 }
 
 /// Whether the file system of a directory refuses to exchange two directories. Other errors are left to the steps that meet them.

@@ -29,8 +29,11 @@ const NOT_FOUND: i32 = 127;
 pub(super) const INTERRUPT_GRACE: Duration = Duration::from_secs(3);
 /// A part of the error about a store that another program has locked.
 const LOCKED: &str = "another program has locked the store";
+/// A part of the agent's own error about a store that it does not let grow further.
+pub(in crate::transfers) const NEARLY_FULL: &str = "would fill a disk that the node's tasks need";
 /// Parts of the errors, in lower case, with which file systems and servers of S3 refuse more data.
-const FULL: [&str; 4] = ["no space left on device", "quota exceeded", "quotaexceeded", "reached its minimum free"];
+const FULL: [&str; 5] =
+    ["no space left on device", "quota exceeded", "quotaexceeded", "reached its minimum free", NEARLY_FULL];
 /// Parts of the errors, in lower case, with which servers of S3 refuse a key.
 const WRONG_KEY: [&str; 2] = ["access key id you provided", "signature we calculated"];
 
