@@ -97,7 +97,7 @@ fn classify(uses: &[&ProjectPath<'_>], has_mount_points: bool, context: &Context
     match () {
         () if path.exists() && !path.is_dir() => Kind::File,
         () if is_declared_read_only => Kind::ReadOnly,
-        () if target.data.contains(&data) => Kind::Data(data),
+        () if target.data.contains(&data) && !is_mounted_instead(&copy, &data, context) => Kind::Data(data),
         () if target.data.contains(&copy) => Kind::Copy(copy),
         // Docker cannot create them in a read-only volume.
         () if has_mount_points && uses.iter().all(|one| one.mount.read_only) => Kind::ReadOnly,
@@ -139,7 +139,7 @@ fn classify_inner(
     // The files of an inner volume come with the mount of an outer writer.
     let has_content = path.exists() && !archive::is_empty(path);
     let is_only_read = !is_written && has_content && !has_outer_writer(path, drafts);
-    if target.data.contains(&data) {
+    if target.data.contains(&data) && !is_mounted_instead(&copy, &data, context) {
         if !is_written && !has_files && !is_only_read {
             warn_about_later_files(uses[0], &data);
         }
@@ -259,6 +259,11 @@ fn is_mounted_as_part(volume: &str, subpath: &str, drafts: &[PartialService<'_>]
 
 fn is_mounted(volume: &str, context: &Context<'_>) -> bool {
     context.target.current.iter().flat_map(|spec| &spec.mounts).any(|mount| mount.source == volume)
+}
+
+/// A restore can bring the other name of a directory's volume. The stack keeps the one that it runs with.
+fn is_mounted_instead(volume: &str, other: &str, context: &Context<'_>) -> bool {
+    is_mounted(volume, context) && !is_mounted(other, context)
 }
 
 fn is_inside(inner: &Path, outer: &Path) -> bool {

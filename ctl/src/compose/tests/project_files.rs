@@ -213,6 +213,17 @@ fn the_unused_one_of_two_volumes_of_a_directory_is_named() {
 }
 
 #[test]
+fn a_stack_keeps_its_volume_when_a_restore_brings_the_other_name() {
+    let dir = project_with(&[("up/picture", b"a")]);
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['./up:/up']}}";
+    let mut target = running(&load_in(dir.path(), text, Target::default()).expect("it is valid").0);
+    target.data.insert("s__data.up".into());
+    let (stack, warnings) = load_in(dir.path(), text, target).expect("it is valid");
+    assert_eq!(stack.services[0].spec.mounts[0].source, "s__copy.up");
+    assert!(warnings.concat().contains("uses the volume s__copy.up, not s__data.up"), "{warnings:?}");
+}
+
+#[test]
 fn a_new_volume_of_an_inner_directory_names_the_outer_one_that_may_have_its_data() {
     let dir = project_with(&[]);
     let text =
