@@ -161,7 +161,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     Err(Failure::failed("the services are being changed continuously by other clients").with_hint(hint))
 }
 
-/// Prints the plan, and warns if a service that runs once is about to do so on data that is being replaced.
+/// Prints the plan, and warns if a service is about to run once on data that is being replaced, or to be removed during a load.
 async fn print_plan(
     context: &CommandContext,
     stack: &Stack,
@@ -178,6 +178,8 @@ async fn print_plan(
         let names = Vec::from_iter(stack.services.iter().map(|service| &service.spec.name));
         transfer::warn_before_steps(context, &names).await;
     }
+    let removed = planned.iter().filter(|service| service.effect == Effect::Removed);
+    transfer::warn_before_removals(context, &Vec::from_iter(removed.map(|service| &service.name))).await;
     Ok(())
 }
 

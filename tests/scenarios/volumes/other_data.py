@@ -133,6 +133,16 @@ def test_a_step_that_runs_during_a_restore_is_named_by_both_commands(cluster: Cl
     expect((directory / "restore.log").read_text(), "shop-web-pre-start-1 has completed during the load")
 
 
+def test_a_rename_names_the_load_that_it_breaks_off(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    cluster.goatctl(*backup(directory / "store", "--dump", "cat /data/db", "--load", "sh -c 'touch /data/waits; sleep 600'"))
+    cluster.goatctl("volume", "restore", "data", "--force", "--detach")
+    wait_until("the load has begun", (cluster.files("data") / "waits").exists)
+    project.write({"postgres": service("data:/data")}, volumes=VOLUMES)
+    expect(project.apply("--prune"), "the load of data has not ended, and the removal of shop-db can break it off")
+    wait_until("the load has failed", lambda: cluster.read("volume", "transfers")[-1]["phase"] == "failed")
+
+
 @pytest.mark.parametrize(("method", "at_risk"), [(DUMP, "shop-web"), (["--pause"], "shop-db, shop-web")], ids=["dump", "files"])
 def test_a_restore_names_the_services_that_a_paused_update_has_not_reached(
     cluster: Cluster, project: Project, directory: Path, method: list[str], at_risk: str

@@ -122,6 +122,23 @@ pub async fn warn_before_steps(context: &CommandContext, services: &[&String]) {
     }
 }
 
+/// Names the loads that may run in one of the `removed` services. A removal does not wait for them, not even that of a rename.
+pub async fn warn_before_removals(context: &CommandContext, removed: &[&String]) {
+    if removed.is_empty() {
+        return;
+    }
+    let transfers = list(&context.client).await.unwrap_or_default();
+    for load in transfers.iter().filter(|it| is_active(it) && it.kind == TransferKind::Load.as_str()) {
+        if let Some(service) = load.services.iter().find(|name| removed.contains(name)) {
+            print_stderr(&format!(
+                "warning: the load of {} has not ended, and the removal of {service} can break it off; check `goatctl volume \
+                 transfers`, and repeat the restore if it has failed",
+                load.volumes.join(", ")
+            ));
+        }
+    }
+}
+
 /// Replaces the tasks of servers that have used up their attempts with the earlier files. Any other service stays as it is:
 /// it may be the migration that has damaged them.
 async fn restart_given_up(context: &CommandContext, names: &[String]) -> Result<(), Failure> {
