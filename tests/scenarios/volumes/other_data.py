@@ -404,6 +404,21 @@ def test_backups_that_get_an_outdated_password_are_named(project: Project, direc
     expect(output, "the first content of the secret shop-key; the new one is shop-key.v2")
 
 
+def test_a_restore_names_each_copy_of_an_earlier_cluster(cluster: Cluster, project: Project, directory: Path) -> None:
+    deploy(project, service("data:/data"), "rows")
+    cluster.goatctl(*backup(directory / "store", "--pause"))
+    for node in ("w2", "w3"):
+        create_with_docker(cluster, "twice", f"rows of {node}", node)
+    restore = ["volume", "restore", "data", "--as", "twice", *NOW]
+    expect(cluster.refusal(*restore), "w2", "w3", "have a Docker volume twice")
+    warnings = cluster.attempt(*restore, "--to", "w2", "--force").stderr
+    assert "w2 also has" not in warnings
+    expect(warnings, "w3 also has a Docker volume twice", "`goatctl volume export twice twice-w3.tar --node w3`")
+    cluster.goatctl("volume", "export", "twice", directory / "copy", "--node", "w3")
+    assert ((directory / "copy/db").read_text(), (cluster.files("twice") / "db").read_text()) == ("rows of w3", "rows")
+    cluster.docker("w3", "/volumes/twice", "--request", "DELETE")
+
+
 def test_the_volumes_of_an_earlier_cluster_are_found_under_each_kind_of_name(cluster: Cluster, project: Project, directory: Path) -> None:
     for name in ("shop__copy.uploads", "own-1", "own-2"):
         create_with_docker(cluster, name, name, "w3")

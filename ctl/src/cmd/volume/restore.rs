@@ -14,10 +14,9 @@ use self::empty_start::{
 };
 use super::backup::{self, store_of};
 use super::transfer::{self, is_lost};
-use super::{databases, host_names, missing_task, nested, parts, set_aside, similar_names, steps, stores};
+use super::{databases, host_names, missing_task, nested, parts, set_aside, similar_names, steps, stores, unrecorded};
 use crate::cli::RestoreArgs;
-use crate::client::{Client, TransfersClient, new_request_id};
-use crate::cmd::apply::data::locate;
+use crate::client::{TransfersClient, new_request_id};
 use crate::cmd::restore::current_services;
 use crate::cmd::second_writers::present_specs;
 use crate::cmd::unfinished_updates;
@@ -163,29 +162,19 @@ async fn start(
         }
         set_aside::confirm_unrecorded(&context.client, volumes, replaced, &request.node).await?;
     }
-    check_no_node_has(&context.client, &request, volumes).await?;
+    let name = target_of(&request).clone();
+    let is_unknown = request.load_command.is_empty() && volumes.iter().all(|copy| copy.name != name);
+    let holders = if is_unknown { unrecorded::nodes_with(&context.client, &name).await? } else { Vec::new() };
+    // The managers may choose another node.
+    if !request.force && request.node.is_empty() {
+        unrecorded::check_none_is_passed_over(&name, &holders)?;
+    }
     let started = context.client.unary(request, TransfersClient::restore_volume).await?;
+    unrecorded::warn_of_passed_over(&name, &holders, &started.node);
     if let Some(volume) = started.volumes.first() {
         warn_about_users(context, volume, volumes).await?;
     }
     Ok(started)
-}
-
-/// Refuses to restore a volume that the cluster does not know while a node has it. The managers may choose another node.
-async fn check_no_node_has(client: &Client, request: &RestoreVolumeRequest, volumes: &[Volume]) -> Result<(), Failure> {
-    let name = target_of(request);
-    let is_decided = request.force || !request.node.is_empty() || !request.load_command.is_empty();
-    if is_decided || volumes.iter().any(|copy| copy.name == *name) {
-        return Ok(());
-    }
-    let Some(found) = locate(client, &[name].into()).await?.pop() else { return Ok(()) };
-    let node = found.node.name;
-    Err(Failure::failed(format!(
-        "{node} has a Docker volume {name}, which the cluster has not recorded; it may be newer than the backup"
-    ))
-    .with_hint(format!(
-        "`goatctl apply` uses that volume, and `--to {node} --force` replaces it; --as NAME restores into another one"
-    )))
 }
 
 /// Whether a command drops only the tables of its dump.

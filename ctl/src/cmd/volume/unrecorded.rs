@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use goat_core::model::text::list;
 use goat_proto::v1::{FindVolumesRequest, Node, Volume};
 
 use crate::client::{Client, NodeOperationsClient};
+use crate::cmd::apply::data::locate;
 use crate::cmd::volume_sizes;
 use crate::exit::{Failure, print_stderr};
 use crate::output::local_time;
@@ -24,6 +26,40 @@ pub(super) async fn find(client: &Client, name: &str, node: &str) -> Result<Opti
         node_state: node.state,
         ..Volume::default()
     }))
+}
+
+/// Returns the names of the nodes that have a Docker volume of this name.
+pub(super) async fn nodes_with(client: &Client, name: &String) -> Result<Vec<String>, Failure> {
+    Ok(locate(client, &[name].into()).await?.into_iter().map(|found| found.node.name).collect())
+}
+
+/// Refuses to restore a volume that the cluster does not know, while `nodes` have it.
+pub(super) fn check_none_is_passed_over(name: &str, nodes: &[String]) -> Result<(), Failure> {
+    let (subject, remedy) = match nodes {
+        [] => return Ok(()),
+        [node] => {
+            (format!("{node} has"), format!("`goatctl apply` uses that volume, and `--to {node} --force` replaces it"))
+        }
+        _ => (
+            format!("{} have", list(nodes)),
+            "`goatctl apply --dry-run` names the copy that it would use, and `--to NODE --force` replaces one"
+                .to_owned(),
+        ),
+    };
+    Err(Failure::failed(format!(
+        "{subject} a Docker volume {name}, which the cluster has not recorded; it may be newer than the backup"
+    ))
+    .with_hint(format!("{remedy}; --as NAME restores into another one")))
+}
+
+/// Names the copies on `nodes` that a restore to the node `target` leaves unused.
+pub(super) fn warn_of_passed_over(name: &str, nodes: &[String], target: &str) {
+    for on in nodes.iter().filter(|node| *node != target) {
+        print_stderr(&format!(
+            "warning: {on} also has a Docker volume {name}, which tasks will not use; it may be newer than the backup, so save it \
+             with `goatctl volume export {name} {name}-{on}.tar --node {on}`"
+        ));
+    }
 }
 
 /// Warns of the copies that another cluster has left on a new node, while tasks use a volume of that name elsewhere.
