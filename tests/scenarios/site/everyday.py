@@ -112,13 +112,22 @@ def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, c
     expect(cluster.refusal("volume", "restore", "site_pgdata", "--force", "--load", "psql -U postgres"), "already exists")
 
 
-@pytest.mark.parametrize("trap", ["", "trap : INT; "], ids=["plain", "trapped"])
-def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: Site, cluster: Cluster, directory: Path, trap: str) -> None:
+SLOW_QUERY = 'psql -U postgres -c "SELECT pg_sleep(600)"'
+SLOW_DUMPS = {
+    "plain": f"{SLOW_QUERY}; sleep 600; true",
+    "trapped": f"trap : INT; {SLOW_QUERY}; sleep 600; true",
+    "logged": f"exec 2> >(tee /tmp/sleep.log >&2); exec {SLOW_QUERY}",
+    "fed": f"yes | head -c 9000000 | gzip >/tmp/sleep.gz; exec {SLOW_QUERY} < <(gzip -dc /tmp/sleep.gz)",
+}
+
+
+@pytest.mark.parametrize("kind", SLOW_DUMPS)
+def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: Site, cluster: Cluster, directory: Path, kind: str) -> None:
     # A crash empties this table.
     site.query("CREATE UNLOGGED TABLE fragile AS SELECT 1")
-    secret = f"password-{len(trap)}"
+    secret = f"password-{kind}"
     cluster.goatctl("secret", "create", secret, "-", stdin=PASSWORD)
-    dump = f"""sh -c '{trap}psql -U postgres -c "SELECT pg_sleep(600)"; sleep 600; true'"""
+    dump = f"sh -c '{SLOW_DUMPS[kind]}'"
     store = ["--store", directory / "store", "--password-secret", secret]
     cluster.goatctl("volume", "backup", "site_pgdata", "--dump", dump, "--confirm", "--detach", *store)
     sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"

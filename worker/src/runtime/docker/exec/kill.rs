@@ -5,6 +5,8 @@
 //! server, a command is therefore interrupted as by Ctrl-C, and each process is left to its own parent. A client then also cancels
 //! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
 
+mod filters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,6 +15,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 use procfs::process::{Process, Stat, all_processes};
 
+use self::filters::Filters;
 use crate::runtime::docker::daemon::proc_scan::container_processes;
 
 const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
@@ -110,10 +113,12 @@ fn has_postgres(container: &str) -> bool {
     is_found
 }
 
-/// Ends the processes of a command, children before their parents. Returns whether all have ended.
+/// Ends the processes of a command, children before their parents. Returns whether all but its [`Filters`] have ended.
 fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
     let Some(all) = processes() else { return false };
-    for member in all.iter().filter(|it| groups.contains(&it.pgrp) && !USER_SWITCHES.contains(&it.comm.as_str())) {
+    let members = Vec::from_iter(all.into_iter().filter(|it| groups.contains(&it.pgrp)));
+    let filters = Filters::among(&members);
+    for member in members.iter().filter(|it| !filters.contains(it) && !USER_SWITCHES.contains(&it.comm.as_str())) {
         let _ = kill(Pid::from_raw(member.pid), Signal::SIGINT);
     }
     // A shell with a terminal gives its foreground job another group.
@@ -122,8 +127,9 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
     while started.elapsed() < UNWIND_LIMIT {
         std::thread::sleep(POLL);
         let Some(all) = processes() else { return false };
-        let members: Vec<Stat> = all.into_iter().filter(is_member).collect();
+        let members: Vec<Stat> = all.into_iter().filter(|it| is_member(it) && !filters.contains(it)).collect();
         if members.is_empty() {
+            filters.let_finish();
             return true;
         }
         if started.elapsed() >= INTERRUPT_GRACE {
@@ -139,7 +145,7 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
 mod tests {
     use super::*;
 
-    fn process(name: &str, pid: i32, parent: i32, session: i32) -> Stat {
+    pub(super) fn process(name: &str, pid: i32, parent: i32, session: i32) -> Stat {
         let mut stat = Process::myself().and_then(|own| own.stat()).expect("it runs");
         stat.comm = name.into();
         stat.pid = pid;
