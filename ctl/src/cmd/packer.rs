@@ -75,6 +75,16 @@ impl<W: Write> Packer<W> {
 
     /// Adds a file, a link, or a directory with all that it contains. Follows no link. A directory with an empty name adds only its contents.
     pub(super) fn add(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<()> {
+        // No recursion, since a deep tree would overflow the stack.
+        let mut unvisited = self.add_entry(path, name, found)?;
+        while let Some((path, name)) = unvisited.pop() {
+            unvisited.extend(self.add_entry(&path, &name, &path.symlink_metadata().map_err(named(&path))?)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the paths in a directory and their names in the archive, the last one first.
+    fn add_entry(&mut self, path: &Path, name: &Path, found: &Metadata) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let mut header = Header::new_gnu();
         header.set_metadata(found);
         // The header has no room for a time before 1970.
@@ -89,12 +99,9 @@ impl<W: Write> Packer<W> {
             }
             let names = names_in(path).map_err(named(path))?;
             self.versions.push((path.to_owned(), Version::Directory(names.clone())));
-            for child in names {
-                let inner = path.join(&child);
-                // Only a long name would keep its `./`, and tar would then set the time of its directory too early.
-                let inner_name = name.strip_prefix(".").unwrap_or(name).join(child);
-                self.add(&inner, &inner_name, &inner.symlink_metadata().map_err(named(&inner))?)?;
-            }
+            // Only a long name would keep its `./`, and tar would then set the time of its directory too early.
+            let name = name.strip_prefix(".").unwrap_or(name);
+            return Ok(names.iter().rev().map(|child| (path.join(child), name.join(child))).collect());
         } else if found.is_symlink() {
             let target = path.read_link().map_err(named(path))?;
             if let Ok(real) = path.canonicalize()
@@ -125,13 +132,23 @@ impl<W: Write> Packer<W> {
                 self.first_names.insert((found.dev(), found.ino()), name.to_owned());
             }
         }
-        Ok(())
+        Ok(Vec::new())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deep_tree_is_packed_whole() {
+        let dir = tempfile::tempdir().expect("created");
+        std::fs::create_dir_all(dir.path().join("d/".repeat(900))).expect("created");
+        let mut packer = Packer::new(Vec::new(), dir.path().into(), None);
+        packer.add(dir.path(), Path::new("."), &dir.path().metadata().expect("found")).expect("packed");
+        let archive = packer.finish().expect("finished");
+        assert_eq!(tar::Archive::new(&archive[..]).entries().expect("readable").count(), 901);
+    }
 
     #[test]
     fn a_change_of_what_was_already_read_fails_the_import() {
