@@ -68,12 +68,19 @@ fn warning_of_last(row: &VolumeBackups) -> Option<String> {
 /// Returns the command that restores a volume that a service needs, if its node is down or gone.
 fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
     let volume = &row.volume;
-    let last = row.last.as_ref()?;
     let copy = state.only_copy(volume).ok()?;
     let is_lost = state.node(copy.node).is_none_or(|node| node.state == NodeState::Down);
     if !is_lost || state.transfer_of(volume).is_some() || state.services_mounting(volume).next().is_none() {
         return None;
     }
+    let fate = if state.is_node_gone(copy.node) { "has left the cluster with it" } else { "is down" };
+    let Some(last) = &row.last else {
+        return Some(format!(
+            "the volume {volume} is on {}, which {fate}, and this cluster has made no backup of it; `goatctl volume backups \
+             {volume}` lists those that an earlier one has left in its store",
+            copy.node_name
+        ));
+    };
     let needs_command =
         matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty();
     let latest = state.volumes().latest_spares(volume);
@@ -95,10 +102,9 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
         )
     });
     Some(format!(
-        "the volume {volume} is on {}, which {}, and has a backup that is {} old; if that machine is off and will not return, \
+        "the volume {volume} is on {}, which {fate}, and has a backup that is {} old; if that machine is off and will not return, \
          run `goatctl volume restore {volume} --force{}`{}{}",
         copy.node_name,
-        if state.is_node_gone(copy.node) { "has left the cluster with it" } else { "is down" },
         rough_duration(now_ms.saturating_sub(last.at_ms)),
         if needs_command { " --load COMMAND" } else { "" },
         doubt.unwrap_or_default(),

@@ -46,8 +46,8 @@ fn unknown_user_warning(state: &State, copy: &Volume) -> Option<String> {
         return None;
     }
     Some(format!(
-        "no service mounts the volume {name} on {on}, but tasks that the managers do not know have used it; if a service got it \
-         after the snapshot, apply that change again; `goatctl volume rm {name} --node {on}` deletes its data"
+        "no service mounts the volume {name} on {on}, but tasks that the managers do not know have used it; if a service needs it, as \
+         after a snapshot or in a new cluster, apply its stack; `goatctl volume rm {name} --node {on}` deletes its data"
     ))
 }
 

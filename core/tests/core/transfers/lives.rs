@@ -62,6 +62,14 @@ fn starts_backup(leader: &mut Leader) -> bool {
 }
 
 #[test]
+fn a_lost_volume_without_a_backup_of_this_cluster_leads_to_its_store() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    lose(&mut leader, SOURCE);
+    let text = warnings(&leader);
+    assert!(text.contains("has made no backup of it; `goatctl volume backups data` lists"), "{text}");
+}
+
+#[test]
 fn a_move_continues_a_life() {
     let mut leader = running(mounting("data", 1));
     let before = life(&leader);
