@@ -160,6 +160,27 @@ def test_a_command_that_reports_an_error_has_failed_whatever_its_exit_code(clust
     expect(cluster.refusal("volume", "restore", "data", "--force", "--load", complains), "ERROR: duplicate key")
 
 
+def test_the_dump_of_a_lost_node_is_not_loaded_over_the_data_of_another(cluster: Cluster, directory: Path) -> None:
+    for worker in ("w2", "w3"):
+        cluster.goatctl("node", "pause", worker)
+    cluster.create_container_service("db", "echo $GOAT_NODE >/data/db", "--mode", "global", "--mount", "data:/data")
+    back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
+    cluster.goatctl("node", "activate", "w2")
+    other = cluster.files("data", "w2") / "db"
+    wait_until("w2 has its own data", lambda: other.exists() and other.read_text() == "w2\n")
+    cluster.testcluster("kill", "w1", "--with-tasks")
+    wait_until("w1 is down", lambda: "down" in [row["node_state"] for row in cluster.read("volume", "ls")])
+
+    removal = "volume rm data --node w1 --forget"
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "w2 has its own data in use", removal)
+    assert other.read_text() == "w2\n"
+    cluster.goatctl(*removal.split())
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert other.read_text() == "w1\n"
+    cluster.repair()
+    wait_until("w1 reports its copy", lambda: "w1" in [row["node"] for row in cluster.read("volume", "ls")])
+
+
 def test_one_command_loads_a_dump_after_the_loss_of_its_node(cluster: Cluster, directory: Path) -> None:
     create_database(cluster, "rows")
     back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))

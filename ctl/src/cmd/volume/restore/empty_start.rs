@@ -35,6 +35,7 @@ pub(super) fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) 
             "if that machine is off, add --force: a task then starts empty on another node, and loads the dump",
         ));
     }
+    check_is_only_copy(lost, volumes)?;
     check_has_no_earlier_copy(lost, volumes)?;
     let is_needed = |other: &&Volume| other.name != *name && other.services.iter().any(|it| lost.services.contains(it));
     if let Some(other) = volumes.iter().filter(is_needed).find(|other| is_lost(other) && !other.is_per_node) {
@@ -49,6 +50,17 @@ pub(super) fn check_empty_start(lost: &Volume, volumes: &[Volume], force: bool) 
         )));
     }
     Ok(())
+}
+
+/// A global service, or one that allows empty volumes, has its own data on each node. The dump would be loaded over that.
+fn check_is_only_copy(lost: &Volume, volumes: &[Volume]) -> Result<(), Failure> {
+    let Volume { name, node, node_id, .. } = lost;
+    let is_other = |it: &&Volume| it.name == *name && !it.is_spare && it.node_id != *node_id;
+    let Some(on) = volumes.iter().find(is_other).map(|it| &it.node) else { return Ok(()) };
+    Err(Failure::failed(format!("{on} has its own {name} in use, so no task would start empty")).with_hint(format!(
+        "to load the dump over that data, save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`, give up the lost \
+         copy with `goatctl volume rm {name} --node {node} --forget`, and repeat this command"
+    )))
 }
 
 /// Tasks would start with such a copy, and the dump would be loaded over older data.
@@ -147,6 +159,14 @@ fn check_can_load(lost: &Volume, mut servers: Vec<&ServiceSpec>, chosen: &str, n
             .with_hint(format!("--service takes one of these: {}", lost.services.join(", "))));
     }
     servers.retain(|spec| chosen.is_empty() || spec.name == chosen);
+    let is_of_node = |spec: &&ServiceSpec| {
+        let mut candidates = spec.mounts.iter().filter(|it| it.source == lost.name || it.source.contains("{{"));
+        candidates.clone().next().is_some() && candidates.all(|it| it.source.contains(".Node."))
+    };
+    if !servers.is_empty() && servers.iter().all(is_of_node) {
+        return Err(Failure::failed(format!("{} is named after its node, so no other task would mount it", lost.name))
+            .with_hint("to load its dump into the volume of another node, add --as with that name, and --load"));
+    }
     let is_excluded = |spec: &ServiceSpec| {
         !spec.placement.constraints.is_empty() && !nodes.iter().any(|node| node.state == "ready" && allows(spec, node))
     };
@@ -342,6 +362,18 @@ mod tests {
             let mut spec = ServiceSpec { name: "db".into(), ..ServiceSpec::default() };
             spec.placement.constraints = vec![goat_core::model::Constraint::equality("disk", needs_label, "ssd")];
             assert_eq!(check_can_load(&lost, vec![&spec], chosen, &nodes).is_ok(), is_accepted, "{chosen}");
+        }
+    }
+
+    #[test]
+    fn a_volume_with_the_name_of_its_node_is_not_given_up() {
+        let lost = Volume { name: "data-w1".into(), services: vec!["db".into()], ..Volume::default() };
+        for (source, is_accepted) in
+            [("data-{{.Node.Hostname}}", false), ("data-w{{.Task.Slot}}", true), ("data-w1", true)]
+        {
+            let mounts = vec![goat_core::model::Mount { source: source.into(), ..Default::default() }];
+            let spec = ServiceSpec { mounts, ..ServiceSpec::default() };
+            assert_eq!(check_can_load(&lost, vec![&spec], "", &[]).is_ok(), is_accepted, "{source}");
         }
     }
 
