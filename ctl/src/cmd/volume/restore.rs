@@ -65,7 +65,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         );
     }
     describe_risks(&name, &load_command, &known, wait.wait.quiet);
-    let volumes = context.client.list_volumes().await?;
+    let volumes = compared_with(&snapshot, &row, context.client.list_volumes().await?);
     confirm_releases(context, new_name.as_ref().unwrap_or(&name), &volumes, !load_command.is_empty()).await?;
     if !load_command.is_empty()
         && new_name.is_none()
@@ -108,6 +108,15 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         }
         false => failure,
     })
+}
+
+/// The managers compare earlier copies with the last backup. Any copy may be newer than another one, which a user has `chosen`.
+fn compared_with(chosen: &str, row: &VolumeBackups, mut volumes: Vec<Volume>) -> Vec<Volume> {
+    let is_last = row.last_snapshot.starts_with(chosen) || chosen.starts_with(&row.last_snapshot);
+    for copy in &mut volumes {
+        copy.is_older_than_backup &= is_last;
+    }
+    volumes
 }
 
 /// Asks before the data of a volume changes during an update of its stack. A load restarts no task.
@@ -286,6 +295,14 @@ async fn stored_load_command(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_is_older_only_than_the_last_backup() {
+        let row = VolumeBackups { last_snapshot: "bb22".into(), ..VolumeBackups::default() };
+        let copies = || vec![Volume { is_older_than_backup: true, ..Volume::default() }];
+        let is_older = |chosen| compared_with(chosen, &row, copies())[0].is_older_than_backup;
+        assert_eq!(["", "bb", "bb2233", "aa"].map(is_older), [true, true, true, false]);
+    }
 
     #[test]
     fn the_mounted_volume_of_the_same_directory_is_found() {
