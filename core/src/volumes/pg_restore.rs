@@ -2,9 +2,10 @@
 
 /// The short options that take a value.
 const VALUE_OPTIONS: &str = "dfFhIjLnNpPStTU";
-const LONG_OPTIONS: [(&str, &str); 10] = [
+const LONG_OPTIONS: [(&str, &str); 11] = [
     ("c", "clean"),
     ("C", "create"),
+    ("e", "exit-on-error"),
     ("f", "file"),
     ("I", "index"),
     ("l", "list"),

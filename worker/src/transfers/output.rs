@@ -2,8 +2,11 @@
 //!
 //! An exit code of 0 proves little: psql goes on after errors, and a pipe in a shell has the code of its last program.
 
+mod strict_clients;
+
 use goat_core::model::transfer::COMMAND_FAILURE;
 
+use self::strict_clients::StrictClients;
 use super::error::Error;
 
 /// The exit code after SIGKILL, as for lack of memory.
@@ -12,7 +15,7 @@ pub(super) const KILLED: i32 = 137;
 const MAX_TAIL_BYTES: usize = 700;
 const MAX_LINE_BYTES: usize = 200;
 /// Parts of a line, in lower case, with which programs report a failure.
-const FAILURES: [&str; 11] = [
+const FAILURES: [&str; 12] = [
     "error:",
     "failed:",
     ": error ",
@@ -24,6 +27,7 @@ const FAILURES: [&str; 11] = [
     ": command not found",
     ": no such file or directory",
     ": no space left on device",
+    ": terminated by user",
 ];
 /// The word for an error in PostgreSQL's translations, in lower case. A colon and two blanks follow it.
 const TRANSLATED_ERRORS: [&str; 14] = [
@@ -135,6 +139,7 @@ pub(super) struct ErrorOutput {
     is_standard_output: bool,
     /// Whether the command is known to have no branch or loop, in which it could try a format or wait for its server.
     is_unconditional: bool,
+    strict_clients: StrictClients,
 }
 
 /// Whether the command itself calls a decoder, psql or a client of Redis. A script in the image may have any branch.
@@ -205,7 +210,8 @@ fn reports_failure(line: &str) -> bool {
 
 impl ErrorOutput {
     pub fn of_command(command: &[String]) -> Self {
-        Self { is_unconditional: names_tool(command) && !has_condition(command), ..Self::default() }
+        let is_unconditional = names_tool(command) && !has_condition(command);
+        Self { is_unconditional, strict_clients: StrictClients::of(command), ..Self::default() }
     }
 
     pub fn of_standard_output(command: &[String]) -> Self {
@@ -233,7 +239,7 @@ impl ErrorOutput {
             || STANDARD_FAILURES.iter().any(|start| line.starts_with(start));
         let is_rejection = is_redis_rejection(&line);
         if is_rejection
-            || (may_report && reports_failure(&line))
+            || (may_report && (reports_failure(&line) || self.strict_clients.stop_at(&line)))
             || (self.is_unconditional && reports_failed_attempt(&line))
         {
             self.failures += 1;
@@ -316,6 +322,7 @@ mod tests {
             "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
+            "pg_dump: terminated by user",
             "ERR",
             "sh: can't create /backup/db.sql: Permission denied",
             "/bin/sh: 1: cannot create /backup/db.sql: Read-only file system",
@@ -384,6 +391,25 @@ mod tests {
             output.add(line.as_bytes());
             output.check("load", 0).is_err()
         })
+    }
+
+    #[test]
+    fn a_role_or_a_database_that_exists_fails_the_load_whose_client_stops_there() {
+        let database = "pg_restore: error: could not execute query: ERROR:  database \"app\" already exists";
+        let role = "ERROR:  role \"app\" already exists";
+        for (script, line, is_failure) in [
+            ("pg_restore --create --exit-on-error d; rm d", database, true),
+            ("pg_restore -Ce d; rm d", database, true),
+            ("pg_restore --create d; rm d", database, false),
+            ("psql -v ON_ERROR_STOP=1 <d; rm d", role, true),
+            ("psql -v ON_ERROR_STOP=1 -f d; rm d", &format!("psql:d:16: {role}"), true),
+            ("psql -v ON_ERROR_STOP=0 <d", role, false),
+            ("psql <roles; psql -v ON_ERROR_STOP=1 app", role, false),
+            ("psql -v ON_ERROR_STOP=1 -c 'CREATE ROLE app'; pg_restore -e", role, false),
+            ("createuser app; psql -v ON_ERROR_STOP=1", &format!("createuser: error: creation failed: {role}"), false),
+        ] {
+            assert_eq!(fails(script, line), [is_failure; 2], "{script}");
+        }
     }
 
     #[test]
