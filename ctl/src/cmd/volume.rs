@@ -11,6 +11,7 @@ mod missing_task;
 mod nested;
 pub mod parts;
 pub mod restore;
+mod scripts;
 mod set_aside;
 mod similar_names;
 mod steps;

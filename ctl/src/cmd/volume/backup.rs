@@ -6,7 +6,7 @@ use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{BackUpVolumeRequest, Backup, BackupSettings, BackupStore, SetBackupsRequest, VolumeBackups};
 use serde_json::json;
 
-use super::{life_text, named, parts, stores, transfer};
+use super::{life_text, named, parts, scripts, stores, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::file::report;
@@ -215,6 +215,7 @@ fn risks_of_table_load(command: &[String]) -> Vec<&'static str> {
 /// Warns of a load that may succeed without bringing the data back.
 pub fn warn_about_load(name: &str, command: &[String]) {
     warn_about_operator(name, command);
+    scripts::warn_of_lost_exit_code("load", name, command);
     if has_unchecked_pipe(command) {
         print_stderr(&format!(
             "warning: the load of {name} has a pipe, so one that breaks off may count as loaded; run it with `bash -o pipefail -c`"
@@ -264,6 +265,7 @@ fn mixes_in_messages(command: &[String]) -> bool {
 
 pub fn warn_about_dump(name: &str, command: &[String]) {
     warn_about_operator(name, command);
+    scripts::warn_of_lost_exit_code("dump", name, command);
     if mixes_in_messages(command) && shell_operator(command).is_none() {
         print_stderr(&format!(
             "warning: the dump of {name} has `2>&1`, so a message may land in it and spoil it; remove that"
