@@ -452,6 +452,17 @@ def test_an_import_warns_if_others_cannot_read_the_volume(cluster: Cluster, dire
     expect(imported.stderr, "the mode 700, so other users cannot read it")
 
 
+@pytest.mark.parametrize(("file", "kind"), [("cache", "file"), ("app.conf/inner", "directory")])
+def test_files_in_the_way_of_a_mount_are_refused_before_a_task_stops(cluster: Cluster, directory: Path, file: str, kind: str) -> None:
+    cluster.goatctl("config", "create", f"under-{kind}", "-", stdin="text")
+    create_database(cluster, "--mount", "type=tmpfs,target=/data/cache", "--config", f"source=under-{kind},target=/data/app.conf")
+    (task,) = cluster.running("db")
+    (directory / file).parent.mkdir(exist_ok=True)
+    (directory / file).write_text("text")
+    expect(cluster.refusal("volume", "import", "data", directory, "--force"), f"is a {kind} in the new files")
+    assert ([it["id"] for it in cluster.running("db")], rows_of(cluster)) == ([task["id"]], "rows")
+
+
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

@@ -52,8 +52,8 @@ pub struct VolumeUser {
     pub created_at_s: i64,
     /// All its volumes, by their targets.
     pub volumes: BTreeMap<String, MountedVolume>,
-    /// The paths in the volume at which it has other mounts, if it mounts their parents read-only.
-    pub inner_mounts: Vec<PathBuf>,
+    /// The paths in the volume at which it has other mounts, and whether it mounts their parents read-only.
+    pub inner_mounts: Vec<(PathBuf, bool)>,
 }
 
 impl VolumeUser {

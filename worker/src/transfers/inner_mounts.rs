@@ -1,5 +1,5 @@
 //! Adds the mount points that running tasks need to the new files of a restore or an import. Docker cannot create one in a read-only
-//! volume. Replaces no file.
+//! volume. Replaces no file, and refuses those that are in the way.
 
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
@@ -16,8 +16,16 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> R
     }
     let volumes = job.machine.volumes();
     let Some(present) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
-    for path in volumes.users_of(name).await?.iter().flat_map(|user| &user.inner_mounts) {
-        if add_mount_point(&present, dir, path)? {
+    for (path, is_read_only) in volumes.users_of(name).await?.iter().flat_map(|user| &user.inner_mounts) {
+        if let Some((part, kind)) = obstacle(&present, dir, path)? {
+            return Err(Error::permanent(format!(
+                "{} is a {kind} in the new files of {name}, so no task could start with its mount at {}; remove that mount first, \
+                 or move the {kind} away",
+                part.display(),
+                path.display()
+            )));
+        }
+        if *is_read_only && add_mount_point(&present, dir, path)? {
             job.warn(&format!(
                 "the new files of {name} get an empty {}, since a task has a mount there",
                 path.display()
@@ -25,6 +33,24 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> R
         }
     }
     Ok(())
+}
+
+/// Returns the part of a path that is a file where `present` has a directory, or the reverse, and which of the two. Docker follows links.
+fn obstacle(present: &Path, dir: &Path, mount_point: &Path) -> io::Result<Option<(PathBuf, &'static str)>> {
+    let mut path = PathBuf::new();
+    for part in mount_point {
+        path.push(part);
+        let is_dir = |root: &Path| {
+            metadata(&root.join(&path)).map(|found| found.filter(|it| !it.is_symlink()).map(|it| it.is_dir()))
+        };
+        match (is_dir(present)?, is_dir(dir)?) {
+            (Some(true), Some(true)) => {}
+            (Some(true), Some(false)) => return Ok(Some((path, "file"))),
+            (Some(false), Some(true)) => return Ok(Some((path, "directory"))),
+            _ => break,
+        }
+    }
+    Ok(None)
 }
 
 /// Creates the missing parts of a path with the type, owner and mode that they have in `present`. Follows no link.

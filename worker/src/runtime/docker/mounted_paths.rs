@@ -56,10 +56,9 @@ fn mount_points<'a>(mounts: &'a [MountPoint], name: &str, dir: Option<&Path>) ->
     mounts.iter().filter_map(path_in_volume).collect()
 }
 
-/// Returns the mount points that Docker could not create again.
-pub(super) fn below_read_only(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
-    let points = mount_points(mounts, name, dir).into_iter();
-    points.filter(|(_, outer)| outer.rw == Some(false)).map(|(path, _)| path).collect()
+/// Returns the mount points, and whether each is in a read-only mount, where Docker could not create it again.
+pub(super) fn inner(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<(PathBuf, bool)> {
+    mount_points(mounts, name, dir).into_iter().map(|(path, outer)| (path, outer.rw == Some(false))).collect()
 }
 
 /// Returns the mount points, and the parts that are mounted.

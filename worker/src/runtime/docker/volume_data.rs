@@ -197,8 +197,7 @@ impl VolumeData for DockerRuntime {
             let can_write = has_mount(&container, |mount| is_of_volume(mount) && mount.rw != Some(false));
             let is_by_path = !has_mount(&container, has_name);
             let dir = volume.as_ref().and_then(volume_records::plain_dir);
-            let inner_mounts =
-                mounted_paths::below_read_only(container.mounts.as_deref().unwrap_or_default(), name, dir);
+            let inner_mounts = mounted_paths::inner(container.mounts.as_deref().unwrap_or_default(), name, dir);
             VolumeUser { can_write, is_by_path, inner_mounts, ..user(self, container) }
         };
         Ok(listed.into_iter().map(describe).collect())
