@@ -19,6 +19,7 @@ use self::filters::Filters;
 use crate::runtime::docker::daemon::proc_scan::container_processes;
 
 const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
+const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
 /// These give their command another session, and answer an interrupt by killing it.
 const USER_SWITCHES: [&str; 2] = ["su", "runuser"];
 /// The time after which the processes without children are killed.

@@ -11,12 +11,13 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 use procfs::process::{Process, Stat, StatFlags};
 
+use super::SHELLS;
+
 /// Programs that end with their input, and change no database.
 const FILTERS: [&str; 17] = [
     "age", "base64", "bzip2", "cat", "gpg", "grep", "gunzip", "gzip", "lz4", "openssl", "pigz", "pv", "sed", "tee",
     "xz", "zcat", "zstd",
 ];
-const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
 /// The most that is read from a pipe between two checks of its writers.
 const READ_BYTES: u64 = 1 << 20;
 const DRAIN_POLL: Duration = Duration::from_millis(5);
@@ -30,7 +31,7 @@ pub(super) struct Filters {
 impl Filters {
     /// Must precede the interrupt of the other `members`, which closes their ends of the pipes.
     pub(super) fn among(members: &[Stat]) -> Self {
-        let pids = unreaped_filters(members);
+        let pids = unreaped_filters(members, runs_one_command);
         Self {
             processes: pids.iter().filter_map(|pid| Process::new(*pid).ok()).collect(),
             pipes: pids.iter().flat_map(|pid| [1, 2].map(|fd| open_pipe(*pid, fd))).flatten().collect(),
@@ -66,18 +67,26 @@ fn open_pipe(pid: i32, fd: u8) -> Option<File> {
     is_pipe(std::fs::metadata(&path)).then(open)?.filter(|file| is_pipe(file.metadata()))
 }
 
-/// Returns the filters whose parent is no shell, with the subshells that run only filters.
-fn unreaped_filters(members: &[Stat]) -> Vec<i32> {
+/// Whether a process is like the `sh -c gzip` of GNU tar. Any other script would go on to its next command.
+fn runs_one_command(pid: i32) -> bool {
+    let words = Process::new(pid).and_then(|it| it.cmdline()).unwrap_or_default();
+    matches!(&words[..], [_, flag, script] if flag == "-c" && !script.contains([';', '&', '|', '\n', '(', '`']))
+}
+
+/// Returns the filters whose parent is no shell, with the shells that run only filters.
+fn unreaped_filters(members: &[Stat], is_one_command: fn(i32) -> bool) -> Vec<i32> {
     let parents = members.iter().filter(|it| !SHELLS.contains(&it.comm.as_str()));
-    parents.flat_map(|parent| children(parent, members)).filter_map(|it| only_filters(it, members)).flatten().collect()
+    let unreaped = parents.flat_map(|parent| children(parent, members));
+    unreaped.filter_map(|it| only_filters(it, members, is_one_command)).flatten().collect()
 }
 
 /// Returns a process and its descendants, unless one of them does more than filter.
-fn only_filters(process: &Stat, members: &[Stat]) -> Option<Vec<i32>> {
-    let below: Vec<Vec<i32>> = children(process, members).map(|it| only_filters(it, members)).collect::<Option<_>>()?;
-    // A shell that was started as a program may be a script, which would go on to its next command.
-    let is_subshell = SHELLS.contains(&process.comm.as_str()) && process.flags & StatFlags::PF_FORKNOEXEC.bits() != 0;
-    let is_filter = FILTERS.contains(&process.comm.as_str()) || (is_subshell && !below.is_empty());
+fn only_filters(process: &Stat, members: &[Stat], is_one_command: fn(i32) -> bool) -> Option<Vec<i32>> {
+    let below = children(process, members).map(|it| only_filters(it, members, is_one_command));
+    let below: Vec<Vec<i32>> = below.collect::<Option<_>>()?;
+    let is_subshell = process.flags & StatFlags::PF_FORKNOEXEC.bits() != 0;
+    let is_wrapper = SHELLS.contains(&process.comm.as_str()) && (is_subshell || is_one_command(process.pid));
+    let is_filter = FILTERS.contains(&process.comm.as_str()) || (is_wrapper && !below.is_empty());
     is_filter.then(|| [vec![process.pid], below.concat()].concat())
 }
 
@@ -90,19 +99,20 @@ mod tests {
     use super::super::tests::process;
     use super::*;
 
-    /// `chain` is a process, its child, and so on. A `+` marks a subshell.
+    /// `chain` is a process, its child, and so on. A `+` marks a subshell. Only the third one runs a single command.
     fn spared(chain: &str) -> Vec<i32> {
         let member = |(name, pid): (&str, i32)| {
             let mut stat = process(name.trim_end_matches('+'), pid, pid - 1, 1);
             stat.flags = if name.ends_with('+') { StatFlags::PF_FORKNOEXEC.bits() } else { 0 };
             stat
         };
-        unreaped_filters(&Vec::from_iter(chain.split(' ').zip(1..).map(member)))
+        unreaped_filters(&Vec::from_iter(chain.split(' ').zip(1..).map(member)), |pid| pid == 3)
     }
 
     #[test]
     fn only_a_filter_that_no_shell_waits_for_is_spared() {
         assert_eq!(spared("sh tar gzip"), [3]);
+        assert_eq!(spared("sh tar sh gzip"), [3, 4]);
         assert_eq!(spared("pg_dump bash+ tee"), [2, 3]);
         for chain in ["gzip", "sh gzip", "python3 psql", "flock sh cat", "tar bash+ psql"] {
             assert_eq!(spared(chain), [0; 0], "{chain}");
