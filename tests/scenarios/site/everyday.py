@@ -115,7 +115,7 @@ def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, c
 SLOW_QUERY = 'psql -U postgres -c "SELECT pg_sleep(600)"'
 SLOW_DUMPS = {
     "plain": f"{SLOW_QUERY}; sleep 600; true",
-    "trapped": f"trap : INT; {SLOW_QUERY}; sleep 600; true",
+    "trapped": f"trap : INT; {SLOW_QUERY}; psql -U postgres -d app -c \"DROP TABLE fragile\"; sleep 600; true",
     "logged": f"exec 2> >(tee /tmp/sleep.log >&2); exec {SLOW_QUERY}",
     "fed": f"yes | head -c 9000000 | gzip >/tmp/sleep.gz; exec {SLOW_QUERY} < <(gzip -dc /tmp/sleep.gz)",
 }

@@ -6,6 +6,7 @@
 //! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
 
 mod filters;
+mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -16,6 +17,7 @@ use nix::unistd::{Pid, getpgid};
 use procfs::process::{Process, Stat, all_processes};
 
 use self::filters::Filters;
+use self::scripts::HeldScript;
 use crate::runtime::docker::daemon::proc_scan::container_processes;
 
 const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
@@ -116,9 +118,12 @@ fn has_postgres(container: &str) -> bool {
 
 /// Ends the processes of a command, children before their parents. Returns whether all but its [`Filters`] have ended.
 fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
-    let Some(all) = processes() else { return false };
-    let members = Vec::from_iter(all.into_iter().filter(|it| groups.contains(&it.pgrp)));
+    let in_groups = || Some(Vec::from_iter(processes()?.into_iter().filter(|it| groups.contains(&it.pgrp))));
+    let Some(members) = in_groups() else { return false };
     let filters = Filters::among(&members);
+    let mut scripts = Vec::from_iter(members.iter().filter(|it| !filters.contains(it)).filter_map(HeldScript::hold));
+    // A script may have started another program meanwhile.
+    let Some(members) = in_groups() else { return false };
     for member in members.iter().filter(|it| !filters.contains(it) && !USER_SWITCHES.contains(&it.comm.as_str())) {
         let _ = kill(Pid::from_raw(member.pid), Signal::SIGINT);
     }
@@ -133,6 +138,7 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
             filters.let_finish();
             return true;
         }
+        scripts.retain(|script| !script.end_if_idle(&members));
         if started.elapsed() >= INTERRUPT_GRACE {
             for leaf in members.iter().filter(|it| members.iter().all(|other| other.ppid != it.pid)) {
                 let _ = kill(Pid::from_raw(leaf.pid), Signal::SIGKILL);
