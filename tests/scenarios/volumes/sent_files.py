@@ -257,6 +257,21 @@ def scheduled_job(*volumes: str) -> dict[str, Any]:
     return service(*volumes, script="true", deploy={"mode": "replicated-job"}) | {"x-goat": {"job": {"schedule": "0 3 29 2 *"}}}
 
 
+def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -> None:
+    cron = scheduled_job("./src:/src") | {"command": ["sh", "-c", "cat /src/users /src/code >/src/seen; echo bob >>/src/users"]}
+    project.define(web=service("./src:/src"), cron=cron)
+    project.write("src/users", "admin\n")
+    project.write("src/code", "old")
+    project.apply()
+    project.inside("web", "echo alice >>/src/users")
+    project.write("src/users", "admin\nsupport\n")
+    project.write("src/code", "new")
+    expect(project.refusal(), "users has changed in the project and in the task")
+    project.cluster.goatctl("job", "run", "app-cron")
+    assert project.inside("web", "cat /src/seen").split() == ["admin", "alice", "new"]
+    assert project.inside("web", "cat /src/users /src/code").split() == ["admin", "alice", "bob", "old"]
+
+
 def test_a_job_leaves_a_service_the_files_to_which_it_has_gone_back(project: Project) -> None:
     project.define(web=service("./src:/src"), cron=scheduled_job("./src:/src"))
     project.write("src/code", "good")

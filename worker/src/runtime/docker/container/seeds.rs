@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file, or if the disk is full |
 //! | a task that runs once, but in no job, is created next to a service that merges for itself | the same |
+//! | a job's task starts next to such a service | it leaves the files that the program has changed |
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
@@ -231,6 +232,8 @@ async fn fill_one(
         is_loan: runs_once && (is_followed || others().next().is_some()),
         is_last: !is_followed,
         has_writers: users.iter().any(|user| user.is_started && user.can_write),
+        // No check has refused the job, and the running service would go on writing without its earlier data.
+        spares_changes: request.is_job && is_followed,
     };
     directory.merge(seed, occasion).await
 }

@@ -37,6 +37,8 @@ pub(super) struct Occasion {
     pub is_last: bool,
     /// Whether other tasks are writing the volume.
     pub has_writers: bool,
+    /// Whether a file that a program has changed stays, as if it were open for writing.
+    pub spares_changes: bool,
 }
 
 pub(super) struct Directory<'a> {
@@ -150,6 +152,10 @@ impl<'a> Directory<'a> {
             merge.release_outdated(&mut found);
         }
         let mut plan = merge.plan(&found);
+        if occasion.spares_changes && !plan.conflicts.is_empty() {
+            found.being_written.extend(plan.conflicts);
+            plan = merge.plan(&found);
+        }
         self.bring_back_kept(seed, &mut plan).await?;
         let mut next = self.list.clone().unwrap_or_default().after(seed, &plan.outcome);
         next.prepare(&mut plan.written);
