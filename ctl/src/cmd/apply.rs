@@ -76,6 +76,7 @@ impl Additions {
     ) -> Result<(), Failure> {
         self.arrivals.warn_of_failed(&context.client).await?;
         self.sent.report_conflicts(&context.client).await;
+        sent_files::report_first_starts(&context.client, planned, before).await;
         unfinished_updates::name_paused(&context.client, &Vec::from_iter(planned.iter().map(|it| &it.name))).await?;
         image_volumes::check_pulled(&context.client, planned, before, findings).await
     }

@@ -257,6 +257,31 @@ def scheduled_job(*volumes: str) -> dict[str, Any]:
     return service(*volumes, script="true", deploy={"mode": "replicated-job"}) | {"x-goat": {"job": {"schedule": "0 3 29 2 *"}}}
 
 
+def test_what_was_written_during_a_failed_step_is_named(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/users", "admin\n")
+    project.apply()
+    project.write("src/users", "admin\nsupport\n")
+    project.define(web=service("./src:/src", pre_start=[step("echo alice >>/src/users; exit 1")]))
+    (place,) = set(re.findall(r"goatctl cp app-web.1:(\S+)", project.refusal()))
+    assert project.inside("web", f"cat /src/users {place}").split() == ["admin", "admin", "support", "alice"]
+
+
+def test_a_merge_without_a_running_task_is_announced_and_named(project: Project) -> None:
+    def apply(replicas: int) -> str:
+        project.define(web=service("./src:/src", deploy={"replicas": replicas}))
+        return project.apply()
+
+    project.write("src/users", "admin\n")
+    assert "warning" not in apply(1)
+    project.inside("web", "echo alice >>/src/users")
+    apply(0)
+    project.write("src/users", "admin\nsupport\n")
+    expect(apply(0), "the next start moves such a version to .goat-kept")
+    (place,) = re.findall(r"goatctl cp app-web.1:(\S+)", apply(1))
+    assert project.inside("web", f"cat {place}").split() == ["admin", "alice"]
+
+
 def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -> None:
     cron = scheduled_job("./src:/src") | {"command": ["sh", "-c", "cat /src/users /src/code >/src/seen; echo bob >>/src/users"]}
     project.define(web=service("./src:/src"), cron=cron)

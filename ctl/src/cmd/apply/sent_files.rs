@@ -18,7 +18,7 @@ use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::exec::find_task;
 use crate::cmd::file;
 use crate::command_context::CommandContext;
-use crate::compose::plan::current_spec;
+use crate::compose::plan::{PlannedService, current_spec};
 use crate::compose::{PackedFile, SentDirectory, Stack, StackFile, StackService, archive_at};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -331,6 +331,28 @@ fn idle_writers_warning(stack: &Stack, current: &[CurrentService], path: &str, v
     ))
 }
 
+/// Warns of a merge that no later step of `apply` can look at, since it leaves no task running.
+fn warn_about_unseen_merge(stack: &Stack, current: &[CurrentService], directory: &SentDirectory) {
+    let SentDirectory { path, volume, .. } = directory;
+    let specs: Vec<ServiceSpec> = stack.services.iter().map(|service| with_kept_replicas(service, current)).collect();
+    let servers = specs.iter().filter(|spec| has_tasks(spec) && spec.job.is_none() && !spec.runs_once());
+    if writers_of(servers, volume).is_empty() {
+        print_stderr(&format!(
+            "warning: no running task shows whether earlier ones have changed the files of {path}, too; the next start moves \
+             such a version to .goat-kept, which `goatctl volume export {volume} DIR` fetches"
+        ));
+    }
+}
+
+/// Does [`report_start`] for the services that an `apply` has scaled up from 0. An earlier one may have sent their files.
+pub(super) async fn report_first_starts(client: &Client, planned: &[PlannedService], before: &[CurrentService]) {
+    for spec in planned.iter().filter_map(PlannedService::new_spec).filter(|spec| has_tasks(spec)) {
+        if current_spec(before, &spec.name).is_some_and(|old| !has_tasks(old) && old.files == spec.files) {
+            report_start(client, spec).await;
+        }
+    }
+}
+
 /// Returns the spec of a service with its present number of replicas, unless the file has one.
 fn with_kept_replicas(service: &StackService, current: &[CurrentService]) -> ServiceSpec {
     let is_kept = !service.has_replicas && service.spec.mode != Mode::Global;
@@ -395,6 +417,9 @@ impl SentFiles {
                     directory.volume
                 );
                 return Err(Failure::failed(message).with_hint(doubt.clone()));
+            }
+            if changes_live_files && before.is_none() {
+                warn_about_unseen_merge(stack, current, directory);
             }
             let written = directory.files.iter().filter_map(|(path, file)| list.change(path, file)).collect();
             let removed = list.hashes.keys().filter(|path| !directory.files.contains_key(*path));

@@ -361,6 +361,7 @@ impl<'a> Directory<'a> {
         if !list.sent.is_empty() {
             list.sent.extend(merge.left_as_sent(&plan, &found));
         }
+        list.record_kept(&plan.outcome);
         self.execute(plan, &found, task).await?;
         self.write_list(&list).await
     }

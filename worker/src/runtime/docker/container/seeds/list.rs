@@ -490,6 +490,11 @@ impl List {
         }
     }
 
+    /// Lets goatctl name what the undoing of a merge has set aside.
+    pub(super) fn record_kept(&mut self, outcome: &Outcome) {
+        self.kept.extend(outcome.kept.clone());
+    }
+
     /// Returns the list after a merge of the seed.
     pub(super) fn after(&self, seed: &Seed, outcome: &Outcome) -> Self {
         if seed.is_supplement {
