@@ -468,6 +468,22 @@ def test_an_agent_that_stops_during_a_backup_leaves_no_task_paused(cluster: Clus
 
 
 @pytest.mark.full
+def test_no_file_is_copied_into_a_task_that_a_backup_has_paused(cluster: Cluster, directory: Path, hook: Path) -> None:
+    hook.write_text(f'if [ "$1" = backup ] && mkdir {directory}/began 2>/dev/null; then {held_in(directory)}; fi')
+    save(cluster, directory, "rows", "--detach")
+    wait_until("restic has begun", (directory / "held").exists)
+    (directory / "db").write_text("later")
+    try:
+        expect(cluster.refusal("cp", directory / "db", "db.1:/data"), "paused")
+    finally:
+        (directory / "held").unlink()
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert (cluster.files("data") / "db").read_text() == "rows"
+    cluster.goatctl("cp", directory / "db", "db.1:/data")
+    assert (cluster.files("data") / "db").read_text() == "later"
+
+
+@pytest.mark.full
 def test_the_load_of_a_side_dump_does_not_end_the_doubt_after_a_failed_load(cluster: Cluster, directory: Path) -> None:
     (cluster.files("data") / "db").write_text("rows")
     back_up(cluster, directory, "--dump", "cat /data/db", "--load", "sh -c 'cat >/data/db'", "--keep-last", "1")

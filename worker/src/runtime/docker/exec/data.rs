@@ -33,6 +33,11 @@ pub(crate) async fn copy_to(
     let options = query::UploadToContainerOptionsBuilder::default().path(dir).no_overwrite_dir_non_dir("true").build();
     let (client, container) =
         (runtime.client()?.with_timeout(timeouts::UNLIMITED), inspect::container_of(runtime, meta));
+    // Docker would write, and a backup that has paused the task would save files of before and after that.
+    let inspected = with_timeout(timeouts::INSPECT, client.inspect_container(&container, None)).await;
+    if inspected.map_err(into_exec_error)?.state.is_some_and(|state| state.paused == Some(true)) {
+        return Err(Error::agent("the task is paused, as during a backup; repeat the copy when it continues"));
+    }
     let upload =
         client.upload_to_container(&container, Some(options), bollard::body_try_stream(ReaderStream::new(archive)));
     runtime.outage.unless_down(timeouts::PATIENCE, upload).await?.map_err(|error| into_exec_error(error.into()))
