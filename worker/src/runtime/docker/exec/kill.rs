@@ -121,7 +121,8 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
     let in_groups = || Some(Vec::from_iter(processes()?.into_iter().filter(|it| groups.contains(&it.pgrp))));
     let Some(members) = in_groups() else { return false };
     let filters = Filters::among(&members);
-    let mut scripts = Vec::from_iter(members.iter().filter(|it| !filters.contains(it)).filter_map(HeldScript::hold));
+    let unspared = members.iter().filter(|it| !filters.contains(it));
+    let mut scripts = Vec::from_iter(unspared.filter_map(|it| HeldScript::hold(it, &members)));
     // A script may have started another program meanwhile.
     let Some(members) = in_groups() else { return false };
     for member in members.iter().filter(|it| !filters.contains(it) && !USER_SWITCHES.contains(&it.comm.as_str())) {
