@@ -24,6 +24,8 @@ const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
 const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
 /// These give their command another session, and answer an interrupt by killing it.
 const USER_SWITCHES: [&str; 2] = ["su", "runuser"];
+/// It ends with its command. An interrupt would end it first.
+const LOCK_HOLDER: &str = "flock";
 /// The time after which the processes without children are killed.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 /// The time after which all processes are killed.
@@ -125,7 +127,8 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
     let mut scripts = Vec::from_iter(unspared.filter_map(|it| HeldScript::hold(it, &members)));
     // A script may have started another program meanwhile.
     let Some(members) = in_groups() else { return false };
-    for member in members.iter().filter(|it| !filters.contains(it) && !USER_SWITCHES.contains(&it.comm.as_str())) {
+    let must_wait = |it: &Stat| it.comm == LOCK_HOLDER || USER_SWITCHES.contains(&it.comm.as_str());
+    for member in members.iter().filter(|it| !filters.contains(it) && !must_wait(it)) {
         let _ = kill(Pid::from_raw(member.pid), Signal::SIGINT);
     }
     // A shell with a terminal gives its foreground job another group.
