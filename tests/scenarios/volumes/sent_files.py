@@ -297,6 +297,22 @@ def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -
     assert project.inside("web", "cat /src/users /src/code").split() == ["admin", "alice", "bob", "old"]
 
 
+def test_an_update_is_refused_for_a_conflict_also_while_a_job_runs(project: Project) -> None:
+    cron = scheduled_job("./src:/src") | {"command": service()["command"]}
+    project.define(web=service("./src:/src"), cron=cron)
+    project.write("src/users", "admin\n")
+    project.write("src/code", "old")
+    project.apply()
+    project.inside("web", "echo alice >>/src/users")
+    project.write("src/users", "admin\nsupport\n")
+    project.write("src/code", "new")
+    project.refusal()
+    project.cluster.goatctl("job", "run", "app-cron", "--detach")
+    wait_until("the job runs", lambda: project.cluster.running("app-cron"))
+    expect(project.cluster.refusal("service", "resume", "app-web", "--monitor", "0"), "users has changed in the project and in the task")
+    assert project.inside("web", "cat /src/users").split() == ["admin", "alice"]
+
+
 def test_a_job_leaves_a_service_the_files_to_which_it_has_gone_back(project: Project) -> None:
     project.define(web=service("./src:/src"), cron=scheduled_job("./src:/src"))
     project.write("src/code", "good")

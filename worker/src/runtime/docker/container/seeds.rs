@@ -224,7 +224,9 @@ async fn fill_one(
     }
 
     // A task that runs once only borrows the directory from a service that goes on with its own revision.
-    let others = || users.iter().filter(|user| user.is_started && user.meta.service != own.service);
+    // After a transfer, a job that has waited for it may start before the successor of that service.
+    let goes_on = |user: &&User| user.is_started || (request.is_job && user.can_write);
+    let others = || users.iter().filter(goes_on).filter(|user| user.meta.service != own.service);
     let is_followed = owner_of_step(&own.service).is_some()
         || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
     let occasion = directory::Occasion {

@@ -94,8 +94,8 @@ impl<'a> Directory<'a> {
     /// Fails if a merge would not fit. Returns the paths that the seed and the program have both changed.
     pub(super) async fn preview(&self, seed: &Seed) -> Result<Vec<PathBuf>, Error> {
         let Some(list) = &self.list else { return Ok(Vec::new()) };
-        // A rollback must not be refused.
-        if list.open.is_some() || list.is_restart(seed) || list.taken_back(seed).is_some() {
+        // A rollback must not be refused. A loan may have left a conflict as it was.
+        if self.borrowers().is_some_and(<[_]>::is_empty) || list.is_restart(seed) || list.taken_back(seed).is_some() {
             return Ok(Vec::new());
         }
         let seed = seed.meant_for(Some(list));
