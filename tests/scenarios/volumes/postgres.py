@@ -5,10 +5,10 @@ pgbench logs each acknowledged transaction. Each server holds a lock on one file
 
 import collections
 import contextlib
+import itertools
 import random
 import re
 import shutil
-import threading
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
 from support.programs import attempt, run
+from support.repeating import repeated
 from support.restic import PASSWORD, installed, seaweedfs
 from support.waiting import wait_until
 
@@ -77,23 +78,16 @@ def start_server(cluster: Cluster) -> None:
 def pgbench(cluster: Cluster) -> Iterator[None]:
     """pgbench ends with its connections, so it runs again and again."""
     (cluster.root / "insert.sql").write_text(TRANSACTION)
-    is_over = threading.Event()
+    numbers = itertools.count(1)
 
-    def repeat() -> None:
-        number = 0
-        while not is_over.wait(0.05):
-            number += 1
-            options = ["-n", "-c", 4, "-R", 400, "-T", 3, "-D", "number=0", "-D", f"run={number}", "-l"]
-            files = ["-f", cluster.root / "insert.sql", f"--log-prefix={cluster.root}/acknowledged.{number}"]
-            attempt(*cluster.in_switch(), POSTGRES / "pgbench", *options, *files, DATABASE, timeout=600)
+    def run_pgbench() -> None:
+        number = next(numbers)
+        options = ["-n", "-c", 4, "-R", 400, "-T", 3, "-D", "number=0", "-D", f"run={number}", "-l"]
+        files = ["-f", cluster.root / "insert.sql", f"--log-prefix={cluster.root}/acknowledged.{number}"]
+        attempt(*cluster.in_switch(), POSTGRES / "pgbench", *options, *files, DATABASE, timeout=600)
 
-    thread = threading.Thread(target=repeat)
-    thread.start()
-    try:
+    with repeated(run_pgbench, 0.05):
         yield
-    finally:
-        is_over.set()
-        thread.join()
 
 
 def move_with_kill(cluster: Cluster, choice: random.Random) -> str:

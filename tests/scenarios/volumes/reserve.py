@@ -3,7 +3,6 @@
 import contextlib
 import os
 import shutil
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
@@ -11,6 +10,7 @@ from unittest import mock
 import pytest
 from support.cluster import Cluster, docker_cluster
 from support.programs import expect, run, temporary_directory
+from support.repeating import repeated
 from support.restic import PASSWORD, installed
 from support.waiting import wait_until
 
@@ -58,20 +58,9 @@ def leave(cluster: Cluster, free_bytes: int) -> None:
 
 @contextlib.contextmanager
 def never_full(cluster: Cluster) -> Iterator[None]:
-    samples = []
-    is_over = threading.Event()
-
-    def measure() -> None:
-        while not is_over.wait(0.005):
-            samples.append(shutil.disk_usage(disk_of(cluster)).free)
-
-    thread = threading.Thread(target=measure)
-    thread.start()
-    try:
+    samples: list[int] = []
+    with repeated(lambda: samples.append(shutil.disk_usage(disk_of(cluster)).free), 0.005):
         yield
-    finally:
-        is_over.set()
-        thread.join()
     assert min(samples) >= MIB
 
 

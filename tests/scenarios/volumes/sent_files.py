@@ -282,8 +282,9 @@ def test_a_merge_without_a_running_task_is_announced_and_named(project: Project)
     assert project.inside("web", f"cat {place}").split() == ["admin", "alice"]
 
 
-def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -> None:
-    cron = scheduled_job("./src:/src") | {"command": ["sh", "-c", "cat /src/users /src/code >/src/seen; echo bob >>/src/users"]}
+def update_only_the_job(project: Project, script: str) -> None:
+    """The update of `web` is refused for a file that it has changed, while its job gets the new files."""
+    cron = scheduled_job("./src:/src") | {"command": ["sh", "-c", script]}
     project.define(web=service("./src:/src"), cron=cron)
     project.write("src/users", "admin\n")
     project.write("src/code", "old")
@@ -292,21 +293,17 @@ def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -
     project.write("src/users", "admin\nsupport\n")
     project.write("src/code", "new")
     expect(project.refusal(), "users has changed in the project and in the task")
+
+
+def test_a_job_leaves_a_service_the_file_that_it_has_changed(project: Project) -> None:
+    update_only_the_job(project, "cat /src/users /src/code >/src/seen; echo bob >>/src/users")
     project.cluster.goatctl("job", "run", "app-cron")
     assert project.inside("web", "cat /src/seen").split() == ["admin", "alice", "new"]
     assert project.inside("web", "cat /src/users /src/code").split() == ["admin", "alice", "bob", "old"]
 
 
 def test_an_update_is_refused_for_a_conflict_also_while_a_job_runs(project: Project) -> None:
-    cron = scheduled_job("./src:/src") | {"command": service()["command"]}
-    project.define(web=service("./src:/src"), cron=cron)
-    project.write("src/users", "admin\n")
-    project.write("src/code", "old")
-    project.apply()
-    project.inside("web", "echo alice >>/src/users")
-    project.write("src/users", "admin\nsupport\n")
-    project.write("src/code", "new")
-    project.refusal()
+    update_only_the_job(project, IDLE)
     project.cluster.goatctl("job", "run", "app-cron", "--detach")
     wait_until("the job runs", lambda: project.cluster.running("app-cron"))
     expect(project.cluster.refusal("service", "resume", "app-web", "--monitor", "0"), "users has changed in the project and in the task")
