@@ -321,6 +321,31 @@ def test_a_job_leaves_a_service_the_files_to_which_it_has_gone_back(project: Pro
     assert project.inside("web", "cat /src/code") == "good"
 
 
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_a_service_keeps_what_it_writes_into_the_files_of_a_job(project: Project, exit_code: int) -> None:
+    cron = scheduled_job("./src:/src") | {"command": ["sh", "-c", f"until [ -e /src/end ]; do sleep 0.1; done; exit {exit_code}"]}
+    project.define(web=service("./src:/src"), cron=cron | {"restart": "no"})
+    for release in ("good", "bad"):
+        project.write("src/code", release)
+        project.write("src/users", f"{release}\n")
+        project.apply()
+    project.change("rollback", "web")
+    project.cluster.goatctl("job", "run", "app-cron", "--detach")
+    wait_until("the job runs", lambda: project.cluster.running("app-cron"))
+    project.inside("web", "echo alice >>/src/users; touch /src/end")
+    wait_until("the files have gone back", lambda: project.inside("web", "cat /src/code; ls -A /src | grep undo; true") == "good")
+    assert project.inside("web", "cat /src/users").split() == ["bad", "alice"]
+
+
+def test_a_job_leaves_its_files_to_a_service_that_has_no_task_just_then(project: Project) -> None:
+    update_only_the_job(project, "true")
+    project.change("rollback", "web")
+    project.cluster.goatctl("service", "scale", "app-web", "0")
+    project.cluster.goatctl("job", "run", "app-cron")
+    project.cluster.goatctl("service", "scale", "app-web", "1", "--monitor", "0")
+    assert project.inside("web", "cat /src/users /src/code").split() == ["admin", "alice", "old"]
+
+
 def test_apply_says_how_a_reader_gets_the_files_of_a_job(project: Project) -> None:
     project.define(web=service("./site:/site:ro"), cron=scheduled_job("./site:/site"))
     project.write("site/index", "1")

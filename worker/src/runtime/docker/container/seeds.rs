@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | a successor is created while its predecessor runs | it fails if the project and the program have changed the same file, or if the disk is full |
 //! | a task that runs once, but in no job, is created next to a service that merges for itself | the same |
-//! | a job's task starts next to such a service | it leaves the files that the program has changed |
+//! | a job's task starts next to such a service | it leaves the files that the program has changed, also at its end |
 //! | the first task of a slot with these files starts | they are [merged](merge); a conflict keeps both versions |
 //! | any later task of that slot starts | none |
 //! | a step of `pre_start` ends | its merge is undone: the running tasks have an earlier revision |
@@ -227,7 +227,10 @@ async fn fill_one(
     // After a transfer, a job that has waited for it may start before the successor of that service.
     let goes_on = |user: &&User| user.is_started || (request.is_job && user.can_write);
     let others = || users.iter().filter(goes_on).filter(|user| user.meta.service != own.service);
+    // A service has no container between a crash and its restart. If it was removed, readers get files only from the job.
+    let has_server = request.is_job && directory.has_server();
     let is_followed = owner_of_step(&own.service).is_some()
+        || (has_server && others().next().is_none())
         || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
     let occasion = directory::Occasion {
         task: own.task,
@@ -235,7 +238,7 @@ async fn fill_one(
         is_last: !is_followed,
         has_writers: users.iter().any(|user| user.is_started && user.can_write),
         // No check has refused the job, and the running service would go on writing without its earlier data.
-        spares_changes: request.is_job && is_followed,
+        spares_changes: has_server || (request.is_job && is_followed),
     };
     directory.merge(seed, occasion).await
 }

@@ -87,6 +87,10 @@ impl<'a> Directory<'a> {
         self.list.as_ref().is_none_or(|list| list.is_merged_by(service))
     }
 
+    pub(super) fn has_server(&self) -> bool {
+        self.list.as_ref().is_some_and(List::has_server)
+    }
+
     pub(super) fn has_files_of(&self, service: &str) -> bool {
         self.list.as_ref().is_some_and(|list| list.has_files_of(service))
     }
@@ -188,6 +192,7 @@ impl<'a> Directory<'a> {
             added: plan.outcome.added.clone(),
             previous,
             is_last: occasion.is_last,
+            spares_changes: occasion.spares_changes,
         };
         let begun = self.list_with(Some(open.clone()));
         let below_root =
@@ -325,7 +330,7 @@ impl<'a> Directory<'a> {
         Ok(found)
     }
 
-    /// Puts back what an open merge has replaced, and deletes what it has added. Changes since then are set aside.
+    /// Puts back what an open merge has replaced, and deletes what it has added. Changes since then are set aside, or spared.
     pub(super) async fn undo(&self, task: TaskId) -> Result<(), Error> {
         let Some(open) = self.open_merge() else { return Ok(()) };
         let Some(archive) = read_file(self.access, Path::new(UNDO)).await? else {
@@ -354,9 +359,17 @@ impl<'a> Directory<'a> {
             former_owner: None,
         };
         info!(task_id = %task, volume = self.access.volume(), "undoing a merge of sent files");
-        let found = self.find_with_writers(&merge).await?;
-        let plan = merge.plan(&found);
+        let mut found = self.find_with_writers(&merge).await?;
+        let mut plan = merge.plan(&found);
         let mut list = open.previous.as_deref().cloned().unwrap_or_default();
+        // An interrupted merge has no borrower, and what differs then may be half a file.
+        if open.spares_changes && !open.borrowers.is_empty() {
+            // The program has changed the borrower's version, so a later merge of that one has no conflict.
+            let changed = written.iter().filter(|(path, _)| plan.conflicts.contains(path) && !list.sent.is_empty());
+            list.sent.extend(Vec::from_iter(changed.map(|(path, node)| (path.clone(), node.clone()))));
+            found.being_written.extend(plan.conflicts);
+            plan = merge.plan(&found);
+        }
         // Otherwise the next merge would take such a file for the program's work. An empty list means that of all files.
         if !list.sent.is_empty() {
             list.sent.extend(merge.left_as_sent(&plan, &found));
@@ -373,9 +386,11 @@ impl<'a> Directory<'a> {
         let found = self.find(paths.map(|path| (path.to_owned(), false)).collect()).await?;
         let mut previous = open.previous.clone().unwrap_or_default();
         for (path, written) in &open.written {
-            // No later merge could repeat a change of content, so the new files stay.
-            let Some(present) = found.entries.get(path).filter(|entry| Node::of(entry).has_content_of(written)) else {
-                return self.commit().await;
+            let present = match found.entries.get(path) {
+                Some(present) if Node::of(present).has_content_of(written) => present,
+                Some(_) if open.spares_changes => continue,
+                // No later merge could repeat a change of content, so the new files stay.
+                Some(_) | None => return self.commit().await,
             };
             let access = Access::of(present);
             // Nor could it set a bit such as setgid.

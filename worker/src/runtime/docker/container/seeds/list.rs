@@ -173,6 +173,8 @@ pub(super) struct Seed {
     pub sets_first_owner: bool,
     /// The user of the task, if it is given as a number.
     pub task_user: Option<u64>,
+    /// Whether the task is meant to keep running.
+    pub is_server: bool,
 }
 
 impl Seed {
@@ -230,6 +232,7 @@ impl Seed {
                 .map(String::from)
                 .collect(),
             task_user: request.spec.container.user.split(':').next().and_then(|user| user.parse().ok()),
+            is_server: !super::runs_once(request),
             sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
         })
     }
@@ -315,12 +318,18 @@ pub(super) struct OpenMerge {
     /// Whether no running service merges for itself, so that only a failure takes the files back.
     #[serde(default)]
     pub is_last: bool,
+    /// Whether the files that a program changes meanwhile stay when the others go back.
+    #[serde(default)]
+    pub spares_changes: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Slot {
     service_id: String,
     revision: Revision,
+    /// See [`Seed::is_server`].
+    #[serde(default)]
+    is_server: bool,
 }
 
 /// The owner and the mode that a borrower has given to a sent path.
@@ -430,7 +439,8 @@ impl List {
 
     /// Records that the seed's slot starts with its files.
     pub(super) fn with_slot(mut self, seed: &Seed) -> Self {
-        let slot = Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() };
+        let slot =
+            Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone(), is_server: seed.is_server };
         self.slots.insert(seed.slot.clone(), slot);
         self
     }
@@ -443,6 +453,11 @@ impl List {
     /// Whether a service brings files into this directory. In doubt it does: an agent of format 13 has recorded no slots.
     pub(super) fn is_merged_by(&self, service: &str) -> bool {
         self.slots.is_empty() || self.slots_of(service).next().is_some()
+    }
+
+    /// Whether a service that keeps running has brought files. It may be between a crash and its restart, or removed.
+    pub(super) fn has_server(&self) -> bool {
+        self.slots.values().any(|slot| slot.is_server)
     }
 
     /// Whether all slots of a service have last started with the files of the last merge.
