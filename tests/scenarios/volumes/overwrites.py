@@ -463,6 +463,25 @@ def test_files_in_the_way_of_a_mount_are_refused_before_a_task_stops(cluster: Cl
     assert ([it["id"] for it in cluster.running("db")], rows_of(cluster)) == ([task["id"]], "rows")
 
 
+@pytest.mark.parametrize("releases", ["releases", "/data/releases"], ids=["relative", "absolute"])
+def test_a_mount_point_behind_a_link_is_added_or_refused(cluster: Cluster, directory: Path, releases: str) -> None:
+    def release(number: int) -> Path:
+        files = directory / str(number)
+        (files / f"releases/{number}").mkdir(parents=True)
+        (files / f"releases/{number}/page").write_text(str(number))
+        (files / "current").symlink_to(f"{releases}/{number}")
+        return files
+
+    (release(1) / "releases/1/uploads").mkdir()
+    cluster.goatctl("volume", "import", "data", directory / "1")
+    cluster.create_container_service("web", IDLE, "--mount", "data:/data:ro", "--mount", "type=tmpfs,target=/data/current/uploads")
+    cluster.goatctl("volume", "import", "data", release(2), "--force", "--monitor", "0")
+    assert cluster.goatctl("exec", "web.1", "cat", "/data/current/page") == "2"
+    (release(3) / "releases/3/uploads").touch()
+    expect(cluster.refusal("volume", "import", "data", directory / "3", "--force"), "releases/3/uploads is a file in the new files")
+    assert cluster.goatctl("exec", "web.1", "cat", "/data/current/page") == "2"
+
+
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

@@ -52,8 +52,19 @@ pub struct VolumeUser {
     pub created_at_s: i64,
     /// All its volumes, by their targets.
     pub volumes: BTreeMap<String, MountedVolume>,
-    /// The paths in the volume at which it has other mounts, and whether it mounts their parents read-only.
-    pub inner_mounts: Vec<(PathBuf, bool)>,
+    pub inner_mounts: Vec<InnerMount>,
+}
+
+/// A mount of a container inside one of the volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InnerMount {
+    /// The part of the volume that the outer mount shows.
+    pub outer_source: PathBuf,
+    pub outer_target: PathBuf,
+    /// The inner target, relative to the outer one. It may lead through links.
+    pub path: PathBuf,
+    /// Whether the outer mount is read-only, so that Docker could not create the mount point.
+    pub is_read_only: bool,
 }
 
 impl VolumeUser {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::MountPoint;
 
-use crate::runtime::MountedVolume;
+use crate::runtime::{InnerMount, MountedVolume};
 
 /// The masked directory in which a container has the whole volumes of its subpaths.
 pub(super) const HIDDEN: &str = "/.goat-volumes";
@@ -42,27 +42,27 @@ fn source_in_volume<'a>(mount: &'a MountPoint, name: &str, dir: Option<&Path>) -
     Path::new(mount.source.as_deref()?).strip_prefix(dir?).ok()
 }
 
-/// Returns the mount points in the volume, each with the mount around it.
-fn mount_points<'a>(mounts: &'a [MountPoint], name: &str, dir: Option<&Path>) -> Vec<(PathBuf, &'a MountPoint)> {
-    let path_in_volume = |inner: &MountPoint| {
+/// Returns the mounts whose mount points are in the volume.
+pub(super) fn inner(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<InnerMount> {
+    let describe = |inner: &MountPoint| {
         let target = Path::new(inner.destination.as_deref()?);
-        let (outer, rest) = target.ancestors().skip(1).find_map(|parent| {
-            let outer = mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?;
-            Some((outer, target.strip_prefix(parent).ok()?))
+        let (outer, outer_target) = target.ancestors().skip(1).find_map(|parent| {
+            Some((mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?, parent))
         })?;
-        let path = source_in_volume(outer, name, dir)?.join(rest);
-        path.iter().all(|part| part != "..").then_some((path, outer))
+        let outer_source = source_in_volume(outer, name, dir)?;
+        let path = target.strip_prefix(outer_target).ok()?;
+        outer_source.iter().chain(path).all(|part| part != "..").then(|| InnerMount {
+            outer_source: outer_source.into(),
+            outer_target: outer_target.into(),
+            path: path.into(),
+            is_read_only: outer.rw == Some(false),
+        })
     };
-    mounts.iter().filter_map(path_in_volume).collect()
-}
-
-/// Returns the mount points, and whether each is in a read-only mount, where Docker could not create it again.
-pub(super) fn inner(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<(PathBuf, bool)> {
-    mount_points(mounts, name, dir).into_iter().map(|(path, outer)| (path, outer.rw == Some(false))).collect()
+    mounts.iter().filter_map(describe).collect()
 }
 
 /// Returns the mount points, and the parts that are mounted.
 pub(super) fn all(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
     let sources = mounts.iter().filter_map(|mount| source_in_volume(mount, name, dir)).map(Path::to_owned);
-    mount_points(mounts, name, dir).into_iter().map(|(path, _)| path).chain(sources).collect()
+    inner(mounts, name, dir).into_iter().map(|mount| mount.outer_source.join(mount.path)).chain(sources).collect()
 }
