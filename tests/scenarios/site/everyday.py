@@ -2,6 +2,7 @@
 
 import hashlib
 import random
+import shlex
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -113,10 +114,14 @@ def test_the_backups_of_the_manual_bring_back_all_rows_and_uploads(site: Site, c
 
 
 SLOW_QUERY = 'psql -U postgres -c "SELECT pg_sleep(600)"'
+NEXT_LINE = 'psql -U postgres -d app -c "DROP TABLE fragile"'
 SLOW_DUMPS = {
     "plain": f"{SLOW_QUERY}; sleep 600; true",
-    "trapped": f"trap : INT; {SLOW_QUERY}; psql -U postgres -d app -c \"DROP TABLE fragile\"; sleep 600; true",
+    "trapped": f"trap : INT; {SLOW_QUERY}; {NEXT_LINE}; sleep 600; true",
     "logged": f"exec 2> >(tee /tmp/sleep.log >&2); exec {SLOW_QUERY}",
+    "piped": f"trap : INT; {SLOW_QUERY} | sleep 600; {NEXT_LINE}; sleep 600; true",
+    "repeated": f"echo {shlex.quote(SLOW_QUERY + '; true')} >/tmp/one; seq 9 | xargs -n 1 sh /tmp/one",
+    "found": f"find /etc -exec {SLOW_QUERY} \\;",
     "fed": f"yes | head -c 9000000 | gzip >/tmp/sleep.gz; exec {SLOW_QUERY} < <(gzip -dc /tmp/sleep.gz)",
 }
 
@@ -127,7 +132,7 @@ def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: S
     site.query("CREATE UNLOGGED TABLE fragile AS SELECT 1")
     secret = f"password-{kind}"
     cluster.goatctl("secret", "create", secret, "-", stdin=PASSWORD)
-    dump = f"sh -c '{SLOW_DUMPS[kind]}'"
+    dump = shlex.join(["sh", "-c", SLOW_DUMPS[kind]])
     store = ["--store", directory / "store", "--password-secret", secret]
     cluster.goatctl("volume", "backup", "site_pgdata", "--dump", dump, "--confirm", "--detach", *store)
     sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"

@@ -6,6 +6,7 @@
 //! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
 
 mod filters;
+mod limits;
 mod scripts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +25,8 @@ const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
 const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
 /// These give their command another session, and answer an interrupt by killing it.
 const USER_SWITCHES: [&str; 2] = ["su", "runuser"];
-/// It ends with its command. An interrupt would end it first.
-const LOCK_HOLDER: &str = "flock";
+/// These reap their commands. An interrupt would end them first.
+const RUNNERS: [&str; 3] = ["find", "flock", "xargs"];
 /// The time after which the processes without children are killed.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
 /// The time after which all processes are killed.
@@ -123,11 +124,16 @@ fn unwind(leader: Pid, groups: &BTreeSet<i32>) -> bool {
     let in_groups = || Some(Vec::from_iter(processes()?.into_iter().filter(|it| groups.contains(&it.pgrp))));
     let Some(members) = in_groups() else { return false };
     let filters = Filters::among(&members);
-    let unspared = members.iter().filter(|it| !filters.contains(it));
-    let mut scripts = Vec::from_iter(unspared.filter_map(|it| HeldScript::hold(it, &members)));
+    let unspared = || members.iter().filter(|it| !filters.contains(it));
+    let mut scripts = Vec::from_iter(unspared().filter_map(|it| HeldScript::hold(it, &members)));
+    // Not each can be held until it dies, and its next command may be `dropdb`.
+    let is_runner = |it: &Stat| RUNNERS.contains(&it.comm.as_str());
+    for starter in unspared().filter(|it| it.tty_nr == 0 && (is_runner(it) || SHELLS.contains(&it.comm.as_str()))) {
+        limits::deny_new_files(starter.pid);
+    }
     // A script may have started another program meanwhile.
     let Some(members) = in_groups() else { return false };
-    let must_wait = |it: &Stat| it.comm == LOCK_HOLDER || USER_SWITCHES.contains(&it.comm.as_str());
+    let must_wait = |it: &Stat| is_runner(it) || USER_SWITCHES.contains(&it.comm.as_str());
     for member in members.iter().filter(|it| !filters.contains(it) && !must_wait(it)) {
         let _ = kill(Pid::from_raw(member.pid), Signal::SIGINT);
     }

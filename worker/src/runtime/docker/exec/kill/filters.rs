@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::fcntl::OFlag;
 use procfs::process::{Process, Stat, StatFlags};
 
-use super::SHELLS;
+use super::{RUNNERS, SHELLS};
 
 /// Programs that end with their input, and change no database.
 const FILTERS: [&str; 17] = [
@@ -73,9 +73,10 @@ fn runs_one_command(pid: i32) -> bool {
     matches!(&words[..], [_, flag, script] if flag == "-c" && !script.contains([';', '&', '|', '\n', '(', '`']))
 }
 
-/// Returns the filters whose parent is no shell, with the shells that run only filters.
+/// Returns the filters whose parent does not reap them, with the shells that run only filters.
 fn unreaped_filters(members: &[Stat], is_one_command: fn(i32) -> bool) -> Vec<i32> {
-    let parents = members.iter().filter(|it| !SHELLS.contains(&it.comm.as_str()));
+    let reaps = |it: &Stat| SHELLS.contains(&it.comm.as_str()) || RUNNERS.contains(&it.comm.as_str());
+    let parents = members.iter().filter(|it| !reaps(it));
     let unreaped = parents.flat_map(|parent| children(parent, members));
     unreaped.filter_map(|it| only_filters(it, members, is_one_command)).flatten().collect()
 }
