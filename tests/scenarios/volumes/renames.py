@@ -219,6 +219,25 @@ def test_a_returning_service_has_its_own_files_and_none_of_its_heir(project: Pro
     assert project.inside("web", "ls /src; cat /src/conf").split() == ["conf", "own"]
 
 
+def test_a_service_returns_on_the_node_to_which_its_volume_has_moved(cluster: Cluster, project: Project) -> None:
+    def define(key: str, script: str, *constraints: str) -> None:
+        defined = service("data:/data", script=script, healthcheck={"test": ["CMD", "test", "-e", f"/data/{key}"], "interval": "1s", "retries": 600})
+        defined["deploy"]["placement"] = {"constraints": constraints}
+        project.write({key: defined}, volumes={"data": {}})
+
+    define("db", f"touch /data/db; {IDLE}", "node.hostname==w1")
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    define("pg", f"[ $$GOAT_NODE = w1 ] || exit 1; touch /data/begun; {IDLE}")
+    log = project.directory / "log"
+    with cluster.in_background(*project.words("--prune"), log=log) as renaming:
+        wait_until("the new service has begun", (cluster.files(f"{project.name}_data") / "begun").exists)
+        cluster.goatctl("volume", "move", f"{project.name}_data", "--to", "w2", "--detach")
+        renaming.wait(120)
+    expect(log.read_text(), f"the rename was rolled back to {project.name}-db", "returns with the constraints of")
+    assert project.inside("db", "cat /data/db; echo $GOAT_NODE").split() == ["rows", "w2"]
+
+
 def test_a_rename_that_fits_nowhere_removes_nothing(cluster: Cluster, project: Project) -> None:
     ports = [{"target": 80, "published": 18080, "mode": "host"}]
     project.write({"db": service("data:/data", ports=ports)}, volumes={"data": {}})

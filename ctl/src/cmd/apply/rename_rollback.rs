@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use goat_core::model::file::RETURN_LABEL;
 use goat_core::model::text::list;
-use goat_core::model::{FailureAction, ServiceId, ServiceSpec};
+use goat_core::model::{FailureAction, ServiceId, ServiceSpec, volume};
 use goat_core::scheduler::NO_NODE_FITS;
 use goat_core::service_restore::CurrentService;
 
@@ -352,13 +352,45 @@ async fn roll_back(
         // They return only when the tasks of the new ones have ended.
         let removals: Vec<_> = going.iter().map(PlannedService::removal).collect();
         let mut progress = Progress::default();
-        if roll_out(context, &removals, args, &mut progress).await?
-            && roll_out(context, &creations, args, &mut progress).await?
-        {
+        if !roll_out(context, &removals, args, &mut progress).await? {
+            continue;
+        }
+        for (creation, rename) in creations.iter_mut().zip(renames) {
+            follow_moved_data(context, creation, rename).await;
+        }
+        if roll_out(context, &creations, args, &mut progress).await? {
             return Ok(());
         }
     }
     Err(Failure::failed("other clients have changed the services"))
+}
+
+/// Gives a returning service the constraints of an heir if it fits nowhere with its own, as after a move of its volume.
+async fn follow_moved_data(context: &CommandContext, creation: &mut PlannedService, rename: &Rename<'_>) {
+    // Without a preview, the service returns as it was.
+    let fits_nowhere = async |service: &PlannedService| {
+        let preview = check::check(&context.client, std::slice::from_ref(service), &[], &[], true).await.ok()?;
+        let placement = preview.placements().find(|it| it.service == service.name)?;
+        Some(placement.nodes.is_empty())
+    };
+    let Some(own) = creation.new_spec().cloned() else { return };
+    for heir in rename.heirs.iter().filter_map(|heir| heir.new_spec()) {
+        let mut spec = own.clone();
+        spec.placement.constraints.clone_from(&heir.placement.constraints);
+        let moved = PlannedService::creation(ServiceId::from_bits(rand::random()), spec);
+        if heir.placement.constraints != own.placement.constraints
+            && volume::binding_mounts(&own).next().is_some()
+            && fits_nowhere(creation).await == Some(true)
+            && fits_nowhere(&moved).await == Some(false)
+        {
+            print_stderr(&format!(
+                "warning: {} returns with the constraints of {}, since its own allow no node with its data",
+                own.name, heir.name
+            ));
+            *creation = moved;
+            return;
+        }
+    }
 }
 
 async fn plan_return(
