@@ -127,6 +127,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         resumed_container: String::new(),
         updated_archives: Vec::new(),
         is_job: false,
+        archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
         addresses: Vec::new(),

@@ -343,7 +343,19 @@ def test_a_job_leaves_its_files_to_a_service_that_has_no_task_just_then(project:
     project.cluster.goatctl("service", "scale", "app-web", "0")
     project.cluster.goatctl("job", "run", "app-cron")
     project.cluster.goatctl("service", "scale", "app-web", "1", "--monitor", "0")
-    assert project.inside("web", "cat /src/users /src/code").split() == ["admin", "alice", "old"]
+    assert project.inside("web", "cat /src/users").split() == ["admin", "alice"]
+
+
+def test_a_job_fills_the_directory_of_a_former_writer_for_a_reader(project: Project) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "old")
+    project.apply()
+    project.cluster.remove_services()
+    project.write("src/code", "new")
+    build = service("./src:/src", script="true", deploy={"mode": "replicated-job"})
+    project.define(build=build, web=service("./src:/src:ro", depends_on={"build": {"condition": "service_completed_successfully"}}))
+    project.apply()
+    assert project.inside("web", "cat /src/code") == "new"
 
 
 def test_apply_says_how_a_reader_gets_the_files_of_a_job(project: Project) -> None:

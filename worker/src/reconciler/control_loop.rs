@@ -283,6 +283,7 @@ impl Reconciler {
             resumed_container: assignment.resumed_container.clone(),
             updated_archives: assignment.updated_archives.clone(),
             is_job: assignment.is_job,
+            archive_servers: assignment.archive_servers.clone(),
             volume_lives: assignment.volume_lives.clone(),
             records_use: assignment.records_use,
             secret_env: Vec::new(),

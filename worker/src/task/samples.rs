@@ -52,6 +52,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         resumed_container: None,
         updated_archives: Vec::new(),
         is_job: false,
+        archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
         secret_env: Vec::new(),

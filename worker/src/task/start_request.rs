@@ -46,6 +46,8 @@ pub struct StartRequest {
     pub updated_archives: Vec<String>,
     /// Whether the task belongs to a job, which its spec does not say.
     pub is_job: bool,
+    /// Of a job: the targets of its archives whose volumes other services merge into, with the number of tasks that those want.
+    pub archive_servers: std::collections::HashMap<String, u32>,
     /// The lives of the task's volumes, by their names.
     pub volume_lives: std::collections::HashMap<String, String>,
     /// Whether the node records the task with the volumes that tie it. The spec does not say that a service is global.

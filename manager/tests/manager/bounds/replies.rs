@@ -11,6 +11,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "arriving_volumes",
             "resumed_container",
             "updated_archives",
+            "archive_servers",
             "volume_lives",
             "units",
             "task_id",

@@ -109,6 +109,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         resumed_container: String::new(),
         updated_archives: Vec::new(),
         is_job: false,
+        archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
         units: Vec::new(),

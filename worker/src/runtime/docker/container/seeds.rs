@@ -189,8 +189,9 @@ fn files_sent_to(dir: &Path) -> BTreeSet<(PathBuf, Option<String>)> {
 /// Merges the files that the task's slot has not had before.
 pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let targets = targets(request);
-    let runs_once = runs_once(request);
-    if runs_once && let Some(first) = targets.first() {
+    if runs_once(request)
+        && let Some(first) = targets.first()
+    {
         let loans = Loans { locations: targets.iter().map(|target| target.location.clone()).collect() };
         let data = serde_json::to_vec(&loans).map_err(|error| first.failed(error))?;
         let path = files::dir_of(request.node_id, request.meta.task).join(LOANS);
@@ -199,7 +200,7 @@ pub(crate) async fn fill(runtime: &DockerRuntime, request: &StartRequest) -> Res
     for target in &targets {
         let seed = target.read(request)?;
         let opened = target.location.open(runtime).await?;
-        let filled = fill_one(runtime, &opened.access, request, &seed, runs_once).await;
+        let filled = fill_one(runtime, &opened.access, request, &seed, &target.file.target).await;
         opened.close(filled).await?;
     }
     Ok(())
@@ -210,7 +211,7 @@ async fn fill_one(
     access: &VolumeAccess<'_>,
     request: &StartRequest,
     seed: &Seed,
-    runs_once: bool,
+    target: &str,
 ) -> Result<(), Error> {
     let own = &request.meta;
     let mut directory = Directory::read(access).await?;
@@ -227,18 +228,18 @@ async fn fill_one(
     // After a transfer, a job that has waited for it may start before the successor of that service.
     let goes_on = |user: &&User| user.is_started || (request.is_job && user.can_write);
     let others = || users.iter().filter(goes_on).filter(|user| user.meta.service != own.service);
-    // A service has no container between a crash and its restart. If it was removed, readers get files only from the job.
-    let has_server = request.is_job && directory.has_server();
+    // Only the managers know of a service between a crash and its restart.
+    let server_replicas = request.archive_servers.get(target);
     let is_followed = owner_of_step(&own.service).is_some()
-        || (has_server && others().next().is_none())
+        || server_replicas.is_some_and(|replicas| *replicas > 0)
         || others().any(|user| user.can_write && directory.is_merged_by(&user.meta.service));
     let occasion = directory::Occasion {
         task: own.task,
-        is_loan: runs_once && (is_followed || others().next().is_some()),
+        is_loan: runs_once(request) && (is_followed || others().next().is_some()),
         is_last: !is_followed,
         has_writers: users.iter().any(|user| user.is_started && user.can_write),
         // No check has refused the job, and the running service would go on writing without its earlier data.
-        spares_changes: has_server || (request.is_job && is_followed),
+        spares_changes: server_replicas.is_some() || (request.is_job && is_followed),
     };
     directory.merge(seed, occasion).await
 }

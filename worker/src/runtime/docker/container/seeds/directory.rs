@@ -87,10 +87,6 @@ impl<'a> Directory<'a> {
         self.list.as_ref().is_none_or(|list| list.is_merged_by(service))
     }
 
-    pub(super) fn has_server(&self) -> bool {
-        self.list.as_ref().is_some_and(List::has_server)
-    }
-
     pub(super) fn has_files_of(&self, service: &str) -> bool {
         self.list.as_ref().is_some_and(|list| list.has_files_of(service))
     }

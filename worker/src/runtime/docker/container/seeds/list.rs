@@ -173,8 +173,6 @@ pub(super) struct Seed {
     pub sets_first_owner: bool,
     /// The user of the task, if it is given as a number.
     pub task_user: Option<u64>,
-    /// Whether the task is meant to keep running.
-    pub is_server: bool,
 }
 
 impl Seed {
@@ -232,7 +230,6 @@ impl Seed {
                 .map(String::from)
                 .collect(),
             task_user: request.spec.container.user.split(':').next().and_then(|user| user.parse().ok()),
-            is_server: !super::runs_once(request),
             sets_first_owner: intent != Intent::Contents || !request.spec.container.read_only,
         })
     }
@@ -327,9 +324,6 @@ pub(super) struct OpenMerge {
 struct Slot {
     service_id: String,
     revision: Revision,
-    /// See [`Seed::is_server`].
-    #[serde(default)]
-    is_server: bool,
 }
 
 /// The owner and the mode that a borrower has given to a sent path.
@@ -439,8 +433,7 @@ impl List {
 
     /// Records that the seed's slot starts with its files.
     pub(super) fn with_slot(mut self, seed: &Seed) -> Self {
-        let slot =
-            Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone(), is_server: seed.is_server };
+        let slot = Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() };
         self.slots.insert(seed.slot.clone(), slot);
         self
     }
@@ -453,11 +446,6 @@ impl List {
     /// Whether a service brings files into this directory. In doubt it does: an agent of format 13 has recorded no slots.
     pub(super) fn is_merged_by(&self, service: &str) -> bool {
         self.slots.is_empty() || self.slots_of(service).next().is_some()
-    }
-
-    /// Whether a service that keeps running has brought files. It may be between a crash and its restart, or removed.
-    pub(super) fn has_server(&self) -> bool {
-        self.slots.values().any(|slot| slot.is_server)
     }
 
     /// Whether all slots of a service have last started with the files of the last merge.
