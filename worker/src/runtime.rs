@@ -34,7 +34,7 @@ use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};
-pub use volume_data::{InnerMount, LocalVolume, MountedVolume, VolumeData, VolumeUser};
+pub use volume_data::{ContainerMount, LocalVolume, MountSource, MountedVolume, VolumeData, VolumeUser};
 
 /// In the name of each volume into which `apply` sends files.
 pub(crate) const COPY_INFIX: &str = "__copy.";

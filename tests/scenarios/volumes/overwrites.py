@@ -482,6 +482,21 @@ def test_a_mount_point_behind_a_link_is_added_or_refused(cluster: Cluster, direc
     assert cluster.goatctl("exec", "web.1", "cat", "/data/current/page") == "2"
 
 
+def test_the_mount_points_of_a_tmpfs_with_options_and_of_a_former_link_are_added(cluster: Cluster, directory: Path) -> None:
+    for name in ("old/cache", "new"):
+        (directory / name).mkdir(parents=True)
+    (directory / "old/uploads").symlink_to("../shared/uploads")
+    (directory / "new/page").write_text("new")
+    cluster.goatctl("volume", "import", "site", directory / "old")
+    project = Project(cluster, directory / "project", "inner")
+    web = service("site:/app:ro", "up:/app/uploads", tmpfs=["/app/cache:uid=33"])
+    project.write({"web": web}, volumes={"site": {"name": "site"}, "up": {}})
+    project.apply()
+    project.inside("web", "echo picture >/app/uploads/file")
+    cluster.goatctl("volume", "import", "site", directory / "new", "--force", "--monitor", "0")
+    assert project.inside("web", "cat /app/uploads/file /app/page").split() == ["picture", "new"]
+
+
 def test_an_import_without_files_says_so(cluster: Cluster, directory: Path) -> None:
     (directory / "nothing").mkdir()
     expect(cluster.attempt("volume", "import", "data", directory / "nothing").stderr, "has no files, so it leaves data empty")

@@ -1,7 +1,7 @@
 //! Access to the files of named volumes, for their transfers.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
@@ -52,19 +52,24 @@ pub struct VolumeUser {
     pub created_at_s: i64,
     /// All its volumes, by their targets.
     pub volumes: BTreeMap<String, MountedVolume>,
-    pub inner_mounts: Vec<InnerMount>,
 }
 
-/// A mount of a container inside one of the volume.
+/// A mount of a container, as it relates to one volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InnerMount {
-    /// The part of the volume that the outer mount shows.
-    pub outer_source: PathBuf,
-    pub outer_target: PathBuf,
-    /// The inner target, relative to the outer one. It may lead through links.
-    pub path: PathBuf,
-    /// Whether the outer mount is read-only, so that Docker could not create the mount point.
+pub struct ContainerMount {
+    /// It may lead through links.
+    pub target: PathBuf,
+    pub source: MountSource,
     pub is_read_only: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MountSource {
+    /// This part of the volume. All of it, if the path is empty.
+    Own(PathBuf),
+    /// Another volume, a directory or a file, at this path of the node.
+    OnNode(PathBuf),
+    Memory,
 }
 
 impl VolumeUser {
@@ -121,6 +126,9 @@ pub trait VolumeData: Send + Sync {
 
     /// Returns the running containers of this node's tasks, whichever volumes they have. None counts as a writer.
     async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error>;
+
+    /// Returns all mounts of a container that uses a volume, whose files are in `dir`. None if the container is gone.
+    async fn mounts_of(&self, container_id: &str, name: &str, dir: &Path) -> Result<Vec<ContainerMount>, Error>;
 
     /// Returns the paths that a container has added to those of its image, without its mounts.
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error>;

@@ -1,18 +1,17 @@
 //! Adds the mount points that running tasks need to the new files of a restore or an import. Docker cannot create one in a read-only
 //! volume. Replaces no file, and refuses those that are in the way.
 
-use std::ffi::{OsStr, OsString};
+mod mount_point;
+
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use self::mount_point::MountPoint;
 use super::file_search::has_entries;
 use super::job::{Error, Job};
-use crate::runtime::InnerMount;
-
-/// As in Linux, see path_resolution(7).
-const MAX_LINKS: usize = 40;
+use crate::runtime::{ContainerMount, MountSource};
 
 pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> Result<(), Error> {
     // With any entry, Docker would not fill the volume from an image, and a database may refuse to start in it.
@@ -21,58 +20,59 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> R
     }
     let volumes = job.machine.volumes();
     let Some(present) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
-    for mount in volumes.users_of(name).await?.iter().flat_map(|user| &user.inner_mounts) {
-        let (Some(old), Some(new)) = (mount_point(&present, mount)?, mount_point(dir, mount)?) else { continue };
-        let Some(original) = metadata(&present.join(&old))? else { continue };
-        if let Some((part, kind)) = obstacle(dir, &new, original.is_dir())? {
-            return Err(Error::permanent(format!(
-                "{} is a {kind} in the new files of {name}, so no task could start with its mount at {}; remove that mount first, \
-                 or move the {kind} away",
-                part.display(),
-                mount.outer_source.join(&mount.path).display()
-            )));
-        }
-        if mount.is_read_only && add_mount_point(&present.join(&old), dir, &new)? {
+    for user in volumes.users_of(name).await? {
+        let mounts = volumes.mounts_of(&user.container_id, name, &present).await?;
+        let (volume, present, dir) = (name.to_owned(), present.clone(), dir.to_owned());
+        // Other mounts may be on a server that hangs.
+        let added = tokio::task::spawn_blocking(move || add_all(&volume, &mounts, &present, &dir));
+        for path in added.await.map_err(io::Error::other)?? {
             job.warn(&format!(
                 "the new files of {name} get an empty {}, since a task has a mount there",
-                new.display()
+                path.display()
             ));
         }
     }
     Ok(())
 }
 
-/// Returns the path without links at which Docker would mount, if the volume had the files of `root`. It need not exist.
-///
-/// `None` if a link leads out of the outer mount, or in a circle. No link is followed on the node itself.
-fn mount_point(root: &Path, mount: &InnerMount) -> io::Result<Option<PathBuf>> {
-    let in_volume = |seen: &Path| Some(mount.outer_source.join(seen.strip_prefix(&mount.outer_target).ok()?));
-    for part in mount.outer_source.ancestors() {
-        if !part.as_os_str().is_empty() && metadata(&root.join(part))?.is_some_and(|it| it.is_symlink()) {
-            return Ok(None);
-        }
-    }
-    // The path as the container sees it.
-    let mut seen = mount.outer_target.clone();
-    let mut rest: Vec<OsString> = mount.path.iter().rev().map(OsStr::to_owned).collect();
-    let mut links = 0;
-    while let Some(part) = rest.pop() {
-        if part == ".." {
-            seen.pop();
+/// Returns the mount points that were added to `dir`. Blocks.
+fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    let refusal = |problem: String, mount: &ContainerMount, remedy: &str| {
+        let target = mount.target.display();
+        Error::permanent(format!(
+            "{problem}, so no task could start with its mount at {target}; remove that mount first, or {remedy}"
+        ))
+    };
+    let mut added = Vec::new();
+    for mount in mounts {
+        let Some(new) = MountPoint::of(mount, mounts, dir) else { continue };
+        let old = MountPoint::of(mount, mounts, present);
+        if old.as_ref() == Some(&new) {
             continue;
         }
-        seen.push(part);
-        let Some(path) = in_volume(&seen).map(|path| root.join(path)) else { continue };
-        if metadata(&path)?.is_some_and(|it| it.is_symlink()) {
-            links += 1;
-            if links > MAX_LINKS {
-                return Ok(None);
+        let original = old.map(|old| old.root.join(old.path)).filter(|path| path.symlink_metadata().is_ok());
+        let is_dir = match (&original, &mount.source) {
+            (Some(path), _) | (None, MountSource::OnNode(path)) => !path.is_file(),
+            (None, MountSource::Own(part)) => !present.join(part).is_file(),
+            (None, MountSource::Memory) => true,
+        };
+        let in_the_way = obstacle(&new.root, &new.path, is_dir)?;
+        if new.root != dir {
+            if in_the_way.is_some() || (new.is_read_only && metadata(&new.root.join(&new.path))?.is_none()) {
+                let problem = format!(
+                    "a link in the new files of {name} leads to {}, which another mount lacks",
+                    new.path.display()
+                );
+                return Err(refusal(problem, mount, "correct the link"));
             }
-            seen.pop();
-            rest.extend(fs::read_link(path)?.iter().rev().map(OsStr::to_owned));
+        } else if let Some((part, kind)) = in_the_way {
+            let problem = format!("{} is a {kind} in the new files of {name}", part.display());
+            return Err(refusal(problem, mount, &format!("move the {kind} away")));
+        } else if new.is_read_only && add_mount_point(original.as_deref(), dir, &new.path, is_dir)? {
+            added.push(new.path);
         }
     }
-    Ok(in_volume(&seen))
+    Ok(added)
 }
 
 /// Returns the part of a mount point that has the wrong type, and that type.
@@ -88,25 +88,27 @@ fn obstacle(dir: &Path, mount_point: &Path, is_dir: bool) -> io::Result<Option<(
     Ok(None)
 }
 
-/// Creates the missing parts of a mount point with the type, owner and mode of `original` and of its parents.
+/// Creates the missing parts of a mount point, with the owners and modes of `original` and of its parents.
 ///
 /// Returns whether the mount point was created.
-fn add_mount_point(original: &Path, dir: &Path, mount_point: &Path) -> io::Result<bool> {
+fn add_mount_point(original: Option<&Path>, dir: &Path, mount_point: &Path, is_dir: bool) -> io::Result<bool> {
+    let mut models = original.into_iter().flat_map(Path::ancestors);
     let mut missing = Vec::new();
-    for (path, model) in mount_point.ancestors().zip(original.ancestors()) {
+    for path in mount_point.ancestors() {
         if metadata(&dir.join(path))?.is_some() {
             break;
         }
-        missing.push((dir.join(path), model.symlink_metadata()?));
+        missing.push((path, models.next().unwrap_or(dir).metadata()?));
     }
-    for (new, model) in missing.iter().rev() {
-        if model.is_dir() {
-            fs::create_dir(new)?;
+    for (path, model) in missing.iter().rev() {
+        let new = dir.join(path);
+        if is_dir || *path != mount_point {
+            fs::create_dir(&new)?;
         } else {
-            fs::write(new, "")?;
+            fs::write(&new, "")?;
         }
-        std::os::unix::fs::chown(new, Some(model.uid()), Some(model.gid()))?;
-        fs::set_permissions(new, Permissions::from_mode(model.mode() & 0o1777))?;
+        std::os::unix::fs::chown(&new, Some(model.uid()), Some(model.gid()))?;
+        fs::set_permissions(&new, Permissions::from_mode(model.mode() & 0o1777))?;
     }
     Ok(!missing.is_empty())
 }
@@ -133,28 +135,11 @@ mod tests {
             fs::write(root.path().join(path), path).expect("written");
         }
         let [old, new] = ["old", "new"].map(|name| root.path().join(name));
-        let add = |path: &str| add_mount_point(&old.join(path), &new, Path::new(path)).expect(path);
+        let add = |path: &str| {
+            add_mount_point(Some(&old.join(path)), &new, Path::new(path), old.join(path).is_dir()).expect(path)
+        };
         assert_eq!(["a/cache", "a/file", "a/cache", "kept"].map(add), [true, true, false, false]);
         assert!(new.join("a/cache").is_dir());
         assert_eq!(["a/file", "kept"].map(|path| fs::read_to_string(new.join(path)).expect(path)), ["", "new/kept"]);
-    }
-
-    #[test]
-    fn links_are_followed_as_the_container_sees_them_and_never_out_of_its_mount() {
-        let root = tempfile::tempdir().expect("a directory");
-        fs::create_dir(root.path().join("part")).expect("created");
-        let behind = |(at, target): (usize, &str)| {
-            std::os::unix::fs::symlink(target, root.path().join(format!("part/{at}"))).expect("linked");
-            let path = format!("{at}/inner").into();
-            let mount =
-                InnerMount { outer_source: "part".into(), outer_target: "/app".into(), path, is_read_only: true };
-            mount_point(root.path(), &mount).expect(target)
-        };
-        let targets = ["a/b", "/app/a", "../app/./a", "0", "..", "/etc", "6"];
-        let expected = ["a/b", "a", "a", "a/b"].map(|path| Some(Path::new("part").join(path).join("inner")));
-        assert_eq!(
-            Vec::from_iter(targets.into_iter().enumerate().map(behind)),
-            [&expected[..], &[None, None, None]].concat()
-        );
     }
 }

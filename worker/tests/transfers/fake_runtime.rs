@@ -126,6 +126,15 @@ impl VolumeData for FakeRuntime {
         Ok(Vec::new())
     }
 
+    async fn mounts_of(
+        &self,
+        _: &str,
+        _: &str,
+        _: &std::path::Path,
+    ) -> Result<Vec<goat_worker::runtime::ContainerMount>, Error> {
+        Ok(Vec::new())
+    }
+
     async fn added_paths(&self, _container_id: &str) -> Result<Vec<PathBuf>, Error> {
         Ok(Vec::new())
     }

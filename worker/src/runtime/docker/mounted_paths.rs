@@ -2,11 +2,11 @@
 //! mount point (mount_namespaces(7)), and a mounted directory that was deleted stays empty.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
-use bollard::models::MountPoint;
+use bollard::models::{ContainerInspectResponse, MountPoint};
 
-use crate::runtime::{InnerMount, MountedVolume};
+use crate::runtime::{ContainerMount, MountSource, MountedVolume};
 
 /// The masked directory in which a container has the whole volumes of its subpaths.
 pub(super) const HIDDEN: &str = "/.goat-volumes";
@@ -42,27 +42,57 @@ fn source_in_volume<'a>(mount: &'a MountPoint, name: &str, dir: Option<&Path>) -
     Path::new(mount.source.as_deref()?).strip_prefix(dir?).ok()
 }
 
-/// Returns the mounts whose mount points are in the volume.
-pub(super) fn inner(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<InnerMount> {
-    let describe = |inner: &MountPoint| {
+/// Returns the mount points in the volume.
+fn mount_points(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
+    let path_in_volume = |inner: &MountPoint| {
         let target = Path::new(inner.destination.as_deref()?);
-        let (outer, outer_target) = target.ancestors().skip(1).find_map(|parent| {
-            Some((mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?, parent))
+        let (outer, rest) = target.ancestors().skip(1).find_map(|parent| {
+            let outer = mounts.iter().find(|outer| outer.destination.as_deref().map(Path::new) == Some(parent))?;
+            Some((outer, target.strip_prefix(parent).ok()?))
         })?;
-        let outer_source = source_in_volume(outer, name, dir)?;
-        let path = target.strip_prefix(outer_target).ok()?;
-        outer_source.iter().chain(path).all(|part| part != "..").then(|| InnerMount {
-            outer_source: outer_source.into(),
-            outer_target: outer_target.into(),
-            path: path.into(),
-            is_read_only: outer.rw == Some(false),
+        let path = source_in_volume(outer, name, dir)?.join(rest);
+        path.iter().all(|part| part != "..").then_some(path)
+    };
+    mounts.iter().filter_map(path_in_volume).collect()
+}
+
+/// Implements `VolumeData::mounts_of`.
+pub(super) fn of_container(container: ContainerInspectResponse, name: &str, dir: &Path) -> Vec<ContainerMount> {
+    let describe = |mount: &MountPoint| {
+        let source = match (source_in_volume(mount, name, Some(dir)), mount.source.as_deref()) {
+            (Some(part), _) => MountSource::Own(part.into()),
+            (None, None | Some("")) => MountSource::Memory,
+            (None, Some(path)) => MountSource::OnNode(path.into()),
+        };
+        Some(ContainerMount {
+            target: cleaned(mount.destination.as_ref()?),
+            source,
+            is_read_only: mount.rw == Some(false),
         })
     };
-    mounts.iter().filter_map(describe).collect()
+    let listed = container.mounts.unwrap_or_default();
+    // Docker's list lacks a tmpfs with options.
+    let unlisted = container.host_config.and_then(|config| config.tmpfs).unwrap_or_default().into_keys();
+    let in_memory =
+        |target: String| ContainerMount { target: cleaned(&target), source: MountSource::Memory, is_read_only: false };
+    listed.iter().filter_map(describe).chain(unlisted.map(in_memory)).collect()
+}
+
+/// Returns a target as an absolute path without `.` and `..`. An image may declare `VOLUME ./data`, which is mounted at `/data`.
+pub(super) fn cleaned(target: &str) -> PathBuf {
+    let mut path = PathBuf::from("/");
+    for part in Path::new(target).components() {
+        match part {
+            Component::Normal(name) => path.push(name),
+            Component::ParentDir => _ = path.pop(),
+            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+        }
+    }
+    path
 }
 
 /// Returns the mount points, and the parts that are mounted.
 pub(super) fn all(mounts: &[MountPoint], name: &str, dir: Option<&Path>) -> Vec<PathBuf> {
     let sources = mounts.iter().filter_map(|mount| source_in_volume(mount, name, dir)).map(Path::to_owned);
-    inner(mounts, name, dir).into_iter().map(|mount| mount.outer_source.join(mount.path)).chain(sources).collect()
+    mount_points(mounts, name, dir).into_iter().chain(sources).collect()
 }

@@ -15,7 +15,7 @@ use super::daemon::error::into_exec_error;
 use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::{DockerRuntime, mounted_paths, pauses, pins, volume_records, volumes};
-use crate::runtime::{Error, LocalVolume, VolumeData, VolumeUser};
+use crate::runtime::{ContainerMount, Error, LocalVolume, VolumeData, VolumeUser};
 
 /// Time after which paths are compared without their links, since one may be on a server that hangs.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,7 +105,6 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
         name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
         task: own.as_ref().and_then(labels::read_task),
         can_write: false,
-        inner_mounts: Vec::new(),
         is_by_path: false,
         is_paused: container.state == Some(ContainerSummaryStateEnum::PAUSED),
         created_at_s: container.created.unwrap_or(0),
@@ -196,9 +195,7 @@ impl VolumeData for DockerRuntime {
         let describe = |container: ContainerSummary| {
             let can_write = has_mount(&container, |mount| is_of_volume(mount) && mount.rw != Some(false));
             let is_by_path = !has_mount(&container, has_name);
-            let dir = volume.as_ref().and_then(volume_records::plain_dir);
-            let inner_mounts = mounted_paths::inner(container.mounts.as_deref().unwrap_or_default(), name, dir);
-            VolumeUser { can_write, is_by_path, inner_mounts, ..user(self, container) }
+            VolumeUser { can_write, is_by_path, ..user(self, container) }
         };
         Ok(listed.into_iter().map(describe).collect())
     }
@@ -206,6 +203,11 @@ impl VolumeData for DockerRuntime {
     async fn task_containers(&self) -> Result<Vec<VolumeUser>, Error> {
         let listed = list_containers(self, vec![labels::node_filter(self.node)], false).await?;
         Ok(listed.into_iter().map(|container| user(self, container)).collect())
+    }
+
+    async fn mounts_of(&self, container_id: &str, name: &str, dir: &Path) -> Result<Vec<ContainerMount>, Error> {
+        let inspected = call_if_exists(timeouts::INSPECT, self.client()?.inspect_container(container_id, None)).await?;
+        Ok(inspected.map(|container| mounted_paths::of_container(container, name, dir)).unwrap_or_default())
     }
 
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error> {

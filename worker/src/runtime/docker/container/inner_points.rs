@@ -72,6 +72,7 @@ fn mount_points(request: &StartRequest) -> Vec<MountPoint> {
     let sent = spec.files.iter().enumerate().filter(|(_, file)| !request.is_seed(file));
     let sent = sent.map(|(at, file)| (&file.target, file.is_archive && dir.join(at.to_string()).is_dir()));
     let volumes = spec.mounts.iter().filter(|mount| !mount.source.starts_with('/')).map(|mount| (&mount.target, true));
+    let volumes = volumes.chain(spec.container.tmpfs_options.keys().map(|target| (target, true)));
     let targets = || spec.mounts.iter().map(|mount| &mount.target).chain(spec.files.iter().map(|file| &file.target));
     let point = |(target, is_dir): (&String, bool)| {
         let around =
