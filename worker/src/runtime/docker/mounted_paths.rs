@@ -29,8 +29,11 @@ pub(super) fn volumes_by_target(
             Some(MountedVolume { name: (*name).clone(), subpath: subpath.into(), is_anonymous: is_anonymous(name) })
         }),
     };
-    let visible = mounts.iter().filter(|mount| !is_hidden(mount));
-    visible.filter_map(|mount| mount.destination.clone().zip(volume_of(mount))).collect()
+    let mut visible = Vec::from_iter(mounts.iter().filter(|mount| !is_hidden(mount)));
+    // A mount at `/data` covers the image's volume at `data`.
+    visible.sort_by_key(|mount| mount.destination.as_ref().is_some_and(|it| it.starts_with('/')));
+    let target_of = |mount: &MountPoint| Some(cleaned(mount.destination.as_ref()?).display().to_string());
+    visible.into_iter().filter_map(|mount| target_of(mount).zip(volume_of(mount))).collect()
 }
 
 /// Returns the part of the volume with this name and directory that a mount shows.

@@ -1,13 +1,13 @@
 //! The volumes that images declare. Docker's list of images lacks them, so each image is inspected once.
 
 use std::collections::{BTreeSet, HashMap};
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bollard::Docker;
 use parking_lot::Mutex;
 
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::mounted_paths;
 
 /// Time after which the remaining images are left to the next listing.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
@@ -36,9 +36,9 @@ impl DeclaredVolumes {
     }
 }
 
-/// Returns the paths in order, and as Docker lists them among the mounts of a container.
+/// Returns the paths in order, and as a container sees them.
 pub(super) fn as_mounted(declared: &[String]) -> Vec<String> {
-    let cleaned = declared.iter().map(|path| PathBuf::from_iter(Path::new(path).components()).display().to_string());
+    let cleaned = declared.iter().map(|path| mounted_paths::cleaned(path).display().to_string());
     BTreeSet::from_iter(cleaned).into_iter().collect()
 }
 
@@ -48,6 +48,9 @@ mod tests {
 
     #[test]
     fn spellings_of_one_path_are_one_volume() {
-        assert_eq!(as_mounted(&["/data/", "/var//lib/./db", "/data"].map(String::from)), ["/data", "/var/lib/db"]);
+        assert_eq!(
+            as_mounted(&["/data/", "/var//lib/./db", "/data", "./data", "/var/../data"].map(String::from)),
+            ["/data", "/var/lib/db"]
+        );
     }
 }
