@@ -238,6 +238,16 @@ def test_a_service_returns_on_the_node_to_which_its_volume_has_moved(cluster: Cl
     assert project.inside("db", "cat /data/db; echo $GOAT_NODE").split() == ["rows", "w2"]
 
 
+@pytest.mark.parametrize("mounts", [[], ["other:/other"]], ids=["none", "elsewhere"])
+def test_a_rename_that_drops_its_mount_is_refused(project: Project, mounts: list[str]) -> None:
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply()
+    project.inside("db", "echo rows >/data/db")
+    project.write({"pg": service(*mounts)}, volumes={"data": {}, "other": {}})
+    expect(project.refusal("--prune"), f"{project.name}_data", "--force")
+    assert project.inside("db", "cat /data/db") == "rows"
+
+
 def test_a_rename_that_fits_nowhere_removes_nothing(cluster: Cluster, project: Project) -> None:
     ports = [{"target": 80, "published": 18080, "mode": "host"}]
     project.write({"db": service("data:/data", ports=ports)}, volumes={"data": {}})

@@ -91,7 +91,14 @@ impl Comparison<'_> {
             // Another program can take the place of one, as Valkey that of Redis.
             let leaves_data = (is_same_program || self.is_pruned(&old.name))
                 && at_targets().any(|mount| !self.is_still_used(mount, old));
-            (leaves_data || (is_same_program && sources > 0)).then(|| (is_same_program, sources, at_targets().count()))
+            // The mount may have got lost, or another target, in the same edit.
+            let is_same_image = old.image == spec.image || (is_same_program && !is_built(old));
+            let is_same_command = is_same_image && old.command == spec.command && old.args == spec.args;
+            let drops_data = is_same_command
+                && self.is_pruned(&old.name)
+                && binding_mounts(old).any(|mount| !self.is_still_used(mount, old));
+            (leaves_data || drops_data || (is_same_program && sources > 0))
+                .then(|| (is_same_program, sources, at_targets().count()))
         };
         // A step has the program and the mounts of its owner, so only their roles tell them apart.
         let is_step = self.planned.iter().any(|owner| owner.after.contains(&spec.name));
