@@ -121,6 +121,9 @@ SLOW_DUMPS = {
     "logged": f"exec 2> >(tee /tmp/sleep.log >&2); exec {SLOW_QUERY}",
     "piped": f"trap : INT; {SLOW_QUERY} | sleep 600; {NEXT_LINE}; sleep 600; true",
     "repeated": f"echo {shlex.quote(SLOW_QUERY + '; true')} >/tmp/one; seq 9 | xargs -n 1 sh /tmp/one",
+    "parallel": f"echo {shlex.quote(SLOW_QUERY + '; true')} >/tmp/one; seq 9 | xargs -P 4 -n 1 sh /tmp/one",
+    "retried": f"timeout 600 sh -c {shlex.quote(f'until {SLOW_QUERY}; do sleep 1; done')}; true",
+    "named": f"printf '%s\\n' '#!/bin/sh' 'trap : INT' '{SLOW_QUERY}' '{NEXT_LINE}' >/tmp/file; chmod +x /tmp/file; /tmp/file",
     "found": f"find /etc -exec {SLOW_QUERY} \\;",
     "fed": f"yes | head -c 9000000 | gzip >/tmp/sleep.gz; exec {SLOW_QUERY} < <(gzip -dc /tmp/sleep.gz)",
 }

@@ -2,9 +2,11 @@
 //!
 //! If a shell is killed together with its child, the container's first process inherits that child. PostgreSQL takes each killed
 //! child for a crashed backend: it ends all sessions, and empties its unlogged tables (docker-library/postgres#1349). Next to that
-//! server, a command is therefore interrupted as by Ctrl-C, and each process is left to its own parent. A client then also cancels
-//! its query, which frees its locks. Elsewhere the group is killed at once, since a script may go on after an interrupt.
+//! server, each process is therefore made to exit. If the agent cannot trace them, they are interrupted as by Ctrl-C, and each is
+//! left to its own parent. Either way a client cancels its query, which frees its locks. Elsewhere the group is killed at once.
 
+#[cfg(target_arch = "x86_64")]
+mod exits;
 mod filters;
 mod limits;
 mod scripts;
@@ -45,7 +47,7 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
         return kill(pid, Signal::SIGKILL).is_ok();
     }
     let groups = groups_of(pid, &processes().unwrap_or_default());
-    if has_postgres(container) && unwind(pid, &groups) {
+    if has_postgres(container) && (force_exits(pid, &groups) || unwind(pid, &groups)) {
         return true;
     }
     groups.iter().filter(|group| killpg(Pid::from_raw(**group), Signal::SIGKILL).is_ok()).count() > 0
@@ -117,6 +119,17 @@ fn has_postgres(container: &str) -> bool {
         is_found = is_found || (own == container && is_postgres(pid))
     });
     is_found
+}
+
+/// Returns whether the command has ended. One with a terminal is left to [`unwind`], which lets its shell hang up its jobs.
+#[cfg(target_arch = "x86_64")]
+fn force_exits(leader: Pid, groups: &BTreeSet<i32>) -> bool {
+    Process::new(leader.as_raw()).and_then(|it| it.stat()).is_ok_and(|it| it.tty_nr == 0) && exits::force(groups)
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+const fn force_exits(_: Pid, _: &BTreeSet<i32>) -> bool {
+    false
 }
 
 /// Ends the processes of a command, children before their parents. Returns whether all but its [`Filters`] have ended.
