@@ -68,7 +68,9 @@ impl PartialService<'_> {
     /// Returns the paths in the container at which something is mounted.
     pub fn targets(&self) -> impl Iterator<Item = &str> {
         let mounts = self.spec.mounts.iter().chain(self.paths.iter().map(|path| &path.mount));
-        mounts.map(|mount| &*mount.target).chain(self.spec.files.iter().map(|file| &*file.target))
+        let in_memory = self.spec.container.iter().flat_map(|container| container.tmpfs_options.keys());
+        let others = self.spec.files.iter().map(|file| &file.target).chain(in_memory);
+        mounts.map(|mount| &mount.target).chain(others).map(String::as_str)
     }
 }
 

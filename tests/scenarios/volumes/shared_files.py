@@ -212,3 +212,17 @@ def test_a_reader_can_mount_a_file_that_its_volume_lacks(project: Project) -> No
     project.define(web=WRITER, front=service("./src:/app:ro", "./env:/app/env:ro"))
     project.apply()
     assert project.inside("front", "cat /app/env /app/code") == "A=1first"
+
+
+def test_a_tmpfs_with_options_gets_its_mount_point_and_keeps_it_in_a_rollback(project: Project) -> None:
+    project.write("www/index", "1")
+    reader = service("./www:/www:ro", tmpfs=["/www/cache:uid=33"])
+    project.define(web=WRITER, reader=reader)
+    project.apply()
+    project.write("src/cache/.keep", "")
+    other = service("./src:/src:ro", tmpfs=["/src/cache:uid=33"], depends_on=["web"])
+    project.define(web=WRITER, reader=reader, other=other)
+    project.apply()
+    project.inside("other", "echo own >/src/cache/file")
+    project.change("rollback", "web")
+    assert project.inside("other", "cat /src/cache/file") == "own"

@@ -4,8 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use bollard::models::{ContainerInspectResponse, MountPoint};
+use bollard::models::{ContainerInspectResponse, HostConfig, MountPoint};
 
+use super::DockerRuntime;
+use super::daemon::timeouts::{self, call_if_exists};
 use crate::runtime::{ContainerMount, MountSource, MountedVolume};
 
 /// The masked directory in which a container has the whole volumes of its subpaths.
@@ -73,12 +75,21 @@ pub(super) fn of_container(container: ContainerInspectResponse, name: &str, dir:
             is_read_only: mount.rw == Some(false),
         })
     };
-    let listed = container.mounts.unwrap_or_default();
-    // Docker's list lacks a tmpfs with options.
-    let unlisted = container.host_config.and_then(|config| config.tmpfs).unwrap_or_default().into_keys();
-    let in_memory =
-        |target: String| ContainerMount { target: cleaned(&target), source: MountSource::Memory, is_read_only: false };
-    listed.iter().filter_map(describe).chain(unlisted.map(in_memory)).collect()
+    let unlisted = tmpfs_with_options(container.host_config);
+    container.mounts.iter().flatten().chain(&unlisted).filter_map(describe).collect()
+}
+
+/// Docker's list of mounts lacks these.
+fn tmpfs_with_options(config: Option<HostConfig>) -> Vec<MountPoint> {
+    let targets = config.and_then(|config| config.tmpfs).unwrap_or_default().into_keys();
+    targets.map(|target| MountPoint { destination: Some(target), ..MountPoint::default() }).collect()
+}
+
+/// Returns the mounts that the list of containers lacks. None if Docker does not answer, since `goatctl cp` can lock a container for long.
+pub(super) async fn unlisted(runtime: &DockerRuntime, container_id: &str) -> Vec<MountPoint> {
+    let Ok(client) = runtime.client() else { return Vec::new() };
+    let inspected = call_if_exists(timeouts::INSPECT, client.inspect_container(container_id, None)).await;
+    tmpfs_with_options(inspected.ok().flatten().and_then(|container| container.host_config))
 }
 
 /// Returns a target as an absolute path without `.` and `..`. An image may declare `VOLUME ./data`, which is mounted at `/data`.

@@ -187,8 +187,11 @@ impl VolumeAccess<'_> {
         let dir = self.dir().await?;
         let mut mounted = Mounted::default();
         for container in list_containers(self.runtime, vec![labels::node_filter(self.runtime.node)], true).await? {
-            let paths =
-                mounted_paths::all(container.mounts.as_deref().unwrap_or_default(), self.volume(), dir.as_deref());
+            let mut mounts = container.mounts.unwrap_or_default();
+            if container.state == Some(RUNNING) && mounts.iter().any(|it| it.name.as_deref() == Some(self.volume())) {
+                mounts.extend(mounted_paths::unlisted(self.runtime, &container.id.unwrap_or_default()).await);
+            }
+            let paths = mounted_paths::all(&mounts, self.volume(), dir.as_deref());
             for path in paths.iter().filter_map(|path| path.strip_prefix(&self.location.subpath).ok()) {
                 if matches!(container.state, Some(RUNNING | PAUSED)) {
                     mounted.running.insert(path.to_owned());
