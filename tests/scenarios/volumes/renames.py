@@ -238,12 +238,13 @@ def test_a_service_returns_on_the_node_to_which_its_volume_has_moved(cluster: Cl
     assert project.inside("db", "cat /data/db; echo $GOAT_NODE").split() == ["rows", "w2"]
 
 
-@pytest.mark.parametrize("mounts", [[], ["other:/other"]], ids=["none", "elsewhere"])
+@pytest.mark.parametrize("mounts", [[], ["other:/other"], ["other:/data"]], ids=["none", "elsewhere", "mistyped"])
 def test_a_rename_that_drops_its_mount_is_refused(project: Project, mounts: list[str]) -> None:
-    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    queue = service("data:/data", script=f"true; {IDLE}")
+    project.write({"db": service("data:/data"), "queue": queue}, volumes={"data": {}})
     project.apply()
     project.inside("db", "echo rows >/data/db")
-    project.write({"pg": service(*mounts)}, volumes={"data": {}, "other": {}})
+    project.write({"pg": service(*mounts), "queue": queue}, volumes={"data": {}, "other": {}})
     expect(project.refusal("--prune"), f"{project.name}_data", "--force")
     assert project.inside("db", "cat /data/db") == "rows"
 

@@ -91,12 +91,7 @@ impl Comparison<'_> {
             // Another program can take the place of one, as Valkey that of Redis.
             let leaves_data = (is_same_program || self.is_pruned(&old.name))
                 && at_targets().any(|mount| !self.is_still_used(mount, old));
-            // The mount may have got lost, or another target, in the same edit.
-            let is_same_image = old.image == spec.image || (is_same_program && !is_built(old));
-            let is_same_command = is_same_image && old.command == spec.command && old.args == spec.args;
-            let drops_data = is_same_command
-                && self.is_pruned(&old.name)
-                && binding_mounts(old).any(|mount| !self.is_still_used(mount, old));
+            let drops_data = self.is_pruned(&old.name) && has_same_command(old, spec) && self.lacks_heir(old);
             (leaves_data || drops_data || (is_same_program && sources > 0))
                 .then(|| (is_same_program, sources, at_targets().count()))
         };
@@ -105,6 +100,15 @@ impl Comparison<'_> {
         self.left()
             .filter(|old| likeness(old).is_some())
             .max_by_key(|old| (likeness(old), self.is_step(&old.name) == is_step))
+    }
+
+    /// Whether some data of `old` gets no new service with its command. A mount may be lost or mistyped in the edit of a rename.
+    fn lacks_heir(&self, old: &ServiceSpec) -> bool {
+        let is_heir =
+            |spec: &ServiceSpec| current_spec(self.current, &spec.name).is_none() && has_same_command(old, spec);
+        let is_taken =
+            |own: &Mount| self.mounts().any(|(spec, new)| is_heir(spec) && source_of(new, spec) == source_of(own, old));
+        !binding_mounts(old).all(is_taken)
     }
 
     /// Whether a service of the file goes on with some data of `old`. A reader does not, nor another program that had it before, such
@@ -247,6 +251,12 @@ fn after_stack<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {
 pub fn has_same_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     ImageReference::split(&a.image).short_name() == ImageReference::split(&b.image).short_name()
         || (is_built(a) && is_built(b))
+}
+
+fn has_same_command(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    // The images that two services build have different names, even from one source.
+    let is_same_image = a.image == b.image || (has_same_program(a, b) && (!is_built(a) || !a.args.is_empty()));
+    is_same_image && a.command == b.command && a.args == b.args
 }
 
 /// Whether two services have the same key and program in different stacks.
