@@ -108,8 +108,17 @@ def test_the_volumes_of_an_image_are_guarded_next_to_many_other_images(cluster: 
         expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
 
 
+def test_a_volume_that_an_image_declares_by_a_relative_path_is_guarded(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("relative", "./rows")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("service", "update", "db", "--image", "relative", "--no-resolve-image", "--monitor", "0")
+    wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr)
+    cluster.goatctl("exec", "db.1", "touch", "/rows/row")
+    expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
+
+
 def test_no_transfer_drops_files_in_a_volume_that_only_the_image_declares(cluster: Cluster, directory: Path) -> None:
-    cluster.add_image_with_volumes("declaring", "./data/rows", "/tmp", "/unused")
+    cluster.add_image_with_volumes("declaring", "/data/rows", "/tmp", "/unused")
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     cluster.goatctl("service", "update", "db", "--image", "declaring", "--no-resolve-image", "--monitor", "0")
     wait_until("the node has reported the image", lambda: "/data/rows" in cluster.attempt("service", "scale", "db", "1").stderr)

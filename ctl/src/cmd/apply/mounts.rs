@@ -102,10 +102,9 @@ impl Comparison<'_> {
             .max_by_key(|old| (likeness(old), self.is_step(&old.name) == is_step))
     }
 
-    /// Whether some data of `old` gets no new service with its command. A mount may be lost or mistyped in the edit of a rename.
+    /// Whether some data of `old` gets no new service. A mount may be lost or mistyped in the edit of a rename.
     fn lacks_heir(&self, old: &ServiceSpec) -> bool {
-        let is_heir =
-            |spec: &ServiceSpec| current_spec(self.current, &spec.name).is_none() && has_same_command(old, spec);
+        let is_heir = |spec: &ServiceSpec| current_spec(self.current, &spec.name).is_none();
         let is_taken =
             |own: &Mount| self.mounts().any(|(spec, new)| is_heir(spec) && source_of(new, spec) == source_of(own, old));
         !binding_mounts(old).all(is_taken)
