@@ -65,7 +65,7 @@ pub(super) fn writes(spec: &ServiceSpec, name: &str) -> bool {
 }
 
 /// Whether a service is meant to have no running task.
-fn is_idle(state: &State, service: &Service) -> bool {
+pub(super) fn is_idle(state: &State, service: &Service) -> bool {
     let mut newest = state.slots(service.id).filter_map(|(slot, _)| state.incumbent(service.id, slot));
     let has_completed = newest.all(|task| task.state == TaskState::Complete);
     let may_complete = matches!(service.spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure);

@@ -189,7 +189,8 @@ pub fn archive_servers<'a>(state: &'a State, job: &'a ServiceSpec) -> impl Itera
         let is_same = |mount: &Mount| mount.source == own.source && mount.subpath == own.subpath;
         let servers =
             state.services().filter(|it| !it.removed && !it.spec.runs_once() && merged(&it.spec).any(is_same));
-        Some((own.target.clone(), servers.map(|it| state.wanted_tasks(it)).reduce(u32::saturating_add)?))
+        let wanted = servers.map(|it| if super::commands::is_idle(state, it) { 0 } else { state.wanted_tasks(it) });
+        Some((own.target.clone(), wanted.reduce(u32::saturating_add)?))
     })
 }
 

@@ -358,6 +358,30 @@ def test_a_job_fills_the_directory_of_a_former_writer_for_a_reader(project: Proj
     assert project.inside("web", "cat /src/code") == "new"
 
 
+def test_a_job_keeps_its_files_next_to_a_tool_that_has_ended(project: Project) -> None:
+    build = service("./src:/src", script="true", deploy={"mode": "replicated-job"})
+    project.define(build=build, web=service("./src:/src:ro"), tool=service("./src:/src", script="sleep 1", profiles=["tools"]))
+    project.write("src/code", "old")
+    project.apply("--profile", "tools")
+    wait_until("the tool has ended", lambda: not project.cluster.running("app-tool"))
+    project.write("src/code", "new")
+    project.apply()
+    assert project.inside("web", "cat /src/code") == "new"
+
+
+def test_apply_says_how_a_server_that_becomes_a_reader_gets_the_files(project: Project) -> None:
+    def apply(code: str, mount: str) -> str:
+        web = service(mount, depends_on={"build": {"condition": "service_completed_successfully"}})
+        project.define(web=web, build=service("./src:/src", script="true", restart="no"))
+        project.write("src/code", code)
+        return project.apply()
+
+    apply("old", "./src:/src")
+    (remedy,) = re.findall(r"after this command, run `goatctl (.*?)`", apply("new", "./src:/src:ro"))
+    project.cluster.goatctl(*remedy.split())
+    assert project.inside("web", "cat /src/code") == "new"
+
+
 def test_apply_says_how_a_reader_gets_the_files_of_a_job(project: Project) -> None:
     project.define(web=service("./site:/site:ro"), cron=scheduled_job("./site:/site"))
     project.write("site/index", "1")

@@ -318,12 +318,23 @@ fn idle_writers_warning(stack: &Stack, current: &[CurrentService], path: &str, v
     let merges =
         |spec: &ServiceSpec| spec.mounts.iter().any(|it| it.source == volume && it.subpath.is_empty() && !it.read_only);
     let writers = || specs.iter().filter(|spec| merges(spec) && !is_step(spec));
-    if writers().any(|spec| has_tasks(spec) && spec.job.as_ref().is_none_or(|job| job.schedule.is_none())) {
+    // A run hands its files back to a service that still writes them, even if the same `apply` ends that.
+    let is_server = |spec: &&ServiceSpec| has_tasks(spec) && merges(spec) && !spec.runs_once();
+    let mut present = current.iter().filter(|now| !now.removed).map(|now| &now.spec);
+    let stays_in_stack = |now: &ServiceSpec| specs.iter().any(|new| new.name == now.name);
+    let loses_server = !writers().any(|it| is_server(&it)) && present.any(|now| is_server(&now) && stays_in_stack(now));
+    if !loses_server
+        && writers().any(|spec| has_tasks(spec) && spec.job.as_ref().is_none_or(|job| job.schedule.is_none()))
+    {
         return None;
     }
     let writer = writers().max_by_key(|spec| has_tasks(spec))?;
     let service = &writer.name;
-    let command = if has_tasks(writer) { format!("job run {service}") } else { format!("service scale {service} 1") };
+    let command = match (has_tasks(writer), &writer.job) {
+        (true, Some(_)) => format!("job run {service}"),
+        (true, None) => format!("service restart {service}"),
+        (false, _) => format!("service scale {service} 1"),
+    };
     Some(format!(
         "{} gets the files of {path} only when {service}, which writes that directory, runs; after this command, \
          run `goatctl {command}`",
