@@ -249,6 +249,14 @@ def test_a_rename_that_drops_its_mount_is_refused(project: Project, mounts: list
     assert project.inside("db", "cat /data/db") == "rows"
 
 
+def test_a_rename_with_another_command_is_known_by_its_port(project: Project) -> None:
+    ports = [{"target": 80, "published": 18080, "mode": "host"}]
+    project.write({"db": service("data:/data", ports=ports)}, volumes={"data": {}})
+    project.apply()
+    project.write({"pg": service(script=f"true; {IDLE}", ports=ports)})
+    expect(project.refusal("--prune"), f"{project.name}_data", "--force")
+
+
 def test_a_rename_that_fits_nowhere_removes_nothing(cluster: Cluster, project: Project) -> None:
     ports = [{"target": 80, "published": 18080, "mode": "host"}]
     project.write({"db": service("data:/data", ports=ports)}, volumes={"data": {}})

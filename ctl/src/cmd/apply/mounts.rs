@@ -7,7 +7,7 @@ use flate2::read::GzDecoder;
 use goat_core::model::image::ImageReference;
 use goat_core::model::text::list;
 use goat_core::model::volume::{binding_mounts, may_be_named};
-use goat_core::model::{Mode, Mount, ServiceFile, ServiceSpec};
+use goat_core::model::{Mode, Mount, Route, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
 use super::findings::Findings;
@@ -91,7 +91,8 @@ impl Comparison<'_> {
             // Another program can take the place of one, as Valkey that of Redis.
             let leaves_data = (is_same_program || self.is_pruned(&old.name))
                 && at_targets().any(|mount| !self.is_still_used(mount, old));
-            let drops_data = self.is_pruned(&old.name) && has_same_command(old, spec) && self.lacks_heir(old);
+            let is_alike = has_same_command(old, spec) || (is_same_program && shares_address(old, spec));
+            let drops_data = self.is_pruned(&old.name) && is_alike && self.lacks_heir(old);
             (leaves_data || drops_data || (is_same_program && sources > 0))
                 .then(|| (is_same_program, sources, at_targets().count()))
         };
@@ -250,6 +251,14 @@ fn after_stack<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {
 pub fn has_same_program(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     ImageReference::split(&a.image).short_name() == ImageReference::split(&b.image).short_name()
         || (is_built(a) && is_built(b))
+}
+
+pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+    let addresses = |spec: &ServiceSpec| -> BTreeSet<String> {
+        let ports = spec.ports.iter().chain(&spec.routing.ingress_ports).map(|port| port.host_port.to_string());
+        ports.chain(spec.routing.routes.iter().map(Route::location)).collect()
+    };
+    !addresses(a).is_disjoint(&addresses(b))
 }
 
 fn has_same_command(a: &ServiceSpec, b: &ServiceSpec) -> bool {

@@ -11,8 +11,8 @@ use goat_core::scheduler::NO_NODE_FITS;
 use goat_core::service_restore::CurrentService;
 
 use super::backups::BackupChanges;
-use super::mounts::has_same_program;
-use super::renames::{shares_address, takes_from};
+use super::mounts::{has_same_program, shares_address};
+use super::renames::takes_from;
 use super::rollout::{ATTEMPTS, Progress, roll_out};
 use super::{Additions, check, rename_nodes};
 use crate::cli::ApplyArgs;

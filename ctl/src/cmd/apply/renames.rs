@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use goat_core::model::volume::path_mounts;
-use goat_core::model::{Resources, Route, ServiceSpec};
+use goat_core::model::{Resources, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
-use super::mounts::has_same_program;
+use super::mounts::{has_same_program, shares_address};
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::second_writers::Rivals;
 use crate::compose::DependencyCondition;
@@ -118,14 +118,6 @@ fn removals_and_dependents(planned: &[PlannedService]) -> BTreeSet<String> {
 pub(super) fn takes_from(before: Option<&ServiceSpec>, spec: &ServiceSpec, old: &ServiceSpec) -> bool {
     let had_address = before.is_some_and(|before| shares_address(before, old));
     Rivals::between(before, spec, old).is_some() || (shares_address(spec, old) && !had_address)
-}
-
-pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
-    let addresses = |spec: &ServiceSpec| -> BTreeSet<String> {
-        let ports = spec.ports.iter().chain(&spec.routing.ingress_ports).map(|port| port.host_port.to_string());
-        ports.chain(spec.routing.routes.iter().map(Route::location)).collect()
-    };
-    !addresses(a).is_disjoint(&addresses(b))
 }
 
 fn needs_same_room(old: &ServiceSpec, new: &ServiceSpec) -> bool {
