@@ -1,5 +1,6 @@
 """The real application is deployed, used and changed. The scenarios share one site, and each makes the data that it needs."""
 
+import contextlib
 import hashlib
 import random
 import shlex
@@ -129,19 +130,25 @@ SLOW_DUMPS = {
 }
 
 
-@pytest.mark.parametrize("kind", SLOW_DUMPS)
+@pytest.mark.parametrize("kind", [*SLOW_DUMPS, "frozen"])
 def test_a_cancelled_dump_ends_its_query_and_does_not_crash_the_database(site: Site, cluster: Cluster, directory: Path, kind: str) -> None:
     # A crash empties this table.
     site.query("CREATE UNLOGGED TABLE fragile AS SELECT 1")
     secret = f"password-{kind}"
     cluster.goatctl("secret", "create", secret, "-", stdin=PASSWORD)
-    dump = shlex.join(["sh", "-c", SLOW_DUMPS[kind]])
+    dump = shlex.join(["sh", "-c", SLOW_DUMPS.get(kind, SLOW_DUMPS["plain"])])
     store = ["--store", directory / "store", "--password-secret", secret]
     cluster.goatctl("volume", "backup", "site_pgdata", "--dump", dump, "--confirm", "--detach", *store)
     sleeping = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
     wait_until("the dump has begun", lambda: site.query(sleeping))
 
-    cluster.goatctl("volume", "cancel", "site_pgdata")
+    with contextlib.ExitStack() as stack:
+        if kind == "frozen":
+            node, container = cluster.node_of("site_pgdata"), cluster.running("site-db")[0]["container_id"]
+            cluster.docker(node, f"/containers/{container}/pause", "-X", "POST")
+            stack.callback(cluster.docker, node, f"/containers/{container}/unpause", "-X", "POST")
+        cluster.goatctl("volume", "cancel", "site_pgdata")
+        wait_until("the backup has ended", lambda: not cluster.active_transfers())
 
     commands = ["exec", "site-db", "sh", "-c", "cat /proc/[0-9]*/cmdline 2>/dev/null; true"]
     wait_until("the command has ended", lambda: "sleep" not in cluster.goatctl(*commands))

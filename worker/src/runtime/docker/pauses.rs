@@ -104,6 +104,13 @@ fn says(error: &DockerError, phrase: &str) -> bool {
     matches!(error, DockerError::Response { message, .. } if message.contains(phrase))
 }
 
+/// Whether the container of a process is paused, also by a user's `docker pause`.
+pub(super) fn is_frozen(container_id: &str, pid: i32) -> bool {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    let mut states = groups.lines().filter_map(|line| std::fs::read_to_string(freezer_file(line, container_id)?).ok());
+    states.any(|state| ["FREEZING", "FROZEN", "1"].contains(&state.trim()))
+}
+
 /// The file that freezes a container, if its processes are visible. Thaws it when dropped.
 #[derive(Default)]
 struct Freezer(Option<PathBuf>);

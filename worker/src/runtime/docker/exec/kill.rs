@@ -7,6 +7,12 @@
 
 #[cfg(target_arch = "x86_64")]
 mod exits;
+#[cfg(not(target_arch = "x86_64"))]
+mod exits {
+    pub(super) fn force(_: std::collections::BTreeSet<i32>, _: impl Fn() -> bool) -> bool {
+        false
+    }
+}
 mod filters;
 mod limits;
 mod scripts;
@@ -22,6 +28,7 @@ use procfs::process::{Process, Stat, all_processes};
 use self::filters::Filters;
 use self::scripts::HeldScript;
 use crate::runtime::docker::daemon::proc_scan::container_processes;
+use crate::runtime::docker::pauses;
 
 const POSTGRES_NAMES: [&str; 2] = ["postgres", "postmaster"];
 const SHELLS: [&str; 4] = ["ash", "bash", "dash", "sh"];
@@ -47,7 +54,7 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
         return kill(pid, Signal::SIGKILL).is_ok();
     }
     let groups = groups_of(pid, &processes().unwrap_or_default());
-    if has_postgres(container) && (force_exits(pid, &groups) || unwind(pid, &groups)) {
+    if has_postgres(container) && (force_exits(container, pid, &groups) || unwind(pid, &groups)) {
         return true;
     }
     groups.iter().filter(|group| killpg(Pid::from_raw(**group), Signal::SIGKILL).is_ok()).count() > 0
@@ -121,15 +128,13 @@ fn has_postgres(container: &str) -> bool {
     is_found
 }
 
-/// Returns whether the command has ended. One with a terminal is left to [`unwind`], which lets its shell hang up its jobs.
-#[cfg(target_arch = "x86_64")]
-fn force_exits(leader: Pid, groups: &BTreeSet<i32>) -> bool {
-    Process::new(leader.as_raw()).and_then(|it| it.stat()).is_ok_and(|it| it.tty_nr == 0) && exits::force(groups)
-}
-
-#[cfg(not(target_arch = "x86_64"))]
-const fn force_exits(_: Pid, _: &BTreeSet<i32>) -> bool {
-    false
+/// Returns whether the command has ended, or ends with the pause of its container.
+fn force_exits(container: &str, leader: Pid, groups: &BTreeSet<i32>) -> bool {
+    let container = container.to_owned();
+    let is_frozen = move || pauses::is_frozen(&container, leader.as_raw());
+    // A shell with a terminal has jobs in other groups, which `unwind` lets it hang up.
+    let has_no_terminal = Process::new(leader.as_raw()).and_then(|it| it.stat()).is_ok_and(|it| it.tty_nr == 0);
+    has_no_terminal && exits::force(groups.clone(), is_frozen)
 }
 
 /// Ends the processes of a command, children before their parents. Returns whether all but its [`Filters`] have ended.

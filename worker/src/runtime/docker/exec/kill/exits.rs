@@ -38,6 +38,7 @@ const HANDLER_ENDS: [c_long; 9] = [
 /// The code segment of 64-bit programs. Others have other numbers for their calls.
 const NATIVE_SEGMENT: u64 = 0x33;
 const POLL: Duration = Duration::from_micros(200);
+const THAW_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
@@ -55,16 +56,38 @@ enum Stage {
 struct Threads(BTreeMap<Pid, Stage>);
 
 /// Returns whether all processes of the groups have ended. They go on if the agent may not trace them. Blocks.
-pub(super) fn force(groups: &BTreeSet<i32>) -> bool {
+///
+/// Frozen ones count as ended: they exit when they are thawed, before they do anything else.
+pub(super) fn force(groups: BTreeSet<i32>, is_frozen: impl Fn() -> bool + Send + 'static) -> bool {
+    let (verdict, receiver) = std::sync::mpsc::sync_channel(2);
     // The end of its thread releases what is still traced.
-    let traced = std::thread::scope(|scope| scope.spawn(|| Threads::default().end(groups)).join());
-    matches!(traced, Ok(Ok(true)))
+    let tracer = std::thread::spawn(move || {
+        let mut threads = Threads::default();
+        let mut end = || {
+            threads.seize(&groups)?;
+            if is_frozen() {
+                let _ = verdict.send(true);
+            }
+            while is_frozen() && !threads.0.is_empty() {
+                threads.advance()?;
+                std::thread::sleep(THAW_POLL);
+            }
+            threads.end(&groups)
+        };
+        let _ = verdict.send(end() == Ok(true));
+    });
+    let has_ended = receiver.recv() == Ok(true);
+    if !has_ended {
+        let _ = tracer.join();
+    }
+    has_ended
 }
 
 impl Threads {
     fn end(&mut self, groups: &BTreeSet<i32>) -> nix::Result<bool> {
         // A process may start another one until it has stopped.
         let started = Instant::now();
+        self.advance_while(INTERRUPT_GRACE, |stage| stage == Stage::Arriving)?;
         while self.seize(groups)? && started.elapsed() < UNWIND_LIMIT {
             self.advance_while(INTERRUPT_GRACE, |stage| stage == Stage::Arriving)?;
         }
@@ -105,17 +128,20 @@ impl Threads {
     fn advance_while(&mut self, limit: Duration, is_open: impl Fn(Stage) -> bool) -> nix::Result<()> {
         let started = Instant::now();
         while self.0.values().any(|stage| is_open(*stage)) && started.elapsed() < limit {
-            for (id, stage) in self.0.clone() {
-                match waitpid(id, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
-                    Ok(WaitStatus::StillAlive) => {}
-                    Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD) => {
-                        _ = self.0.remove(&id)
-                    }
-                    // The error is a signal that nix has no name for.
-                    stop => unless_gone(answer(id, stage, stop.ok()).map(|next| _ = self.0.insert(id, next)))?,
-                }
-            }
+            self.advance()?;
             std::thread::sleep(POLL);
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self) -> nix::Result<()> {
+        for (id, stage) in self.0.clone() {
+            match waitpid(id, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
+                Ok(WaitStatus::StillAlive) => {}
+                Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD) => _ = self.0.remove(&id),
+                // The error is a signal that nix has no name for.
+                stop => unless_gone(answer(id, stage, stop.ok()).map(|next| _ = self.0.insert(id, next)))?,
+            }
         }
         Ok(())
     }
@@ -192,7 +218,7 @@ mod tests {
         let mut output = BufReader::new(child.stdout.take().expect("a pipe")).lines();
         assert_eq!(output.next().expect("a line").expect("text"), "begun");
 
-        assert!(force(&BTreeSet::from([child.id().cast_signed()])));
+        assert!(force(BTreeSet::from([child.id().cast_signed()]), || false));
         assert!(output.next().is_none());
         assert!(!directory.path().join("next").exists());
     }
