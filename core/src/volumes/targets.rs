@@ -225,7 +225,10 @@ pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference
         newer.chain(diverged.map(|copy| (copy, "may have data that no backup has"))).collect();
     nodes.retain(|node| kept.iter().all(|(copy, _)| copy.node != node.id));
 
-    let mut first_problem = kept.first().map(|(copy, risk)| own_data_text(copy, risk));
+    let fitting = kept
+        .iter()
+        .find(|(copy, _)| state.node(copy.node).is_some_and(|node| check_restore(state, &volumes, node).is_ok()));
+    let mut first_problem = fitting.or(kept.first()).map(|(copy, risk)| own_data_text(copy, risk));
     for node in nodes.into_iter().take(MAX_TRIED_TARGETS) {
         match check_restore(state, &volumes, node) {
             Ok(()) => return Ok(node.id),
