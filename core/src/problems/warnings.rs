@@ -209,6 +209,9 @@ fn remedy_for_failed_update(state: &State, service: &Service) -> String {
     if let Some(owner) = state.services().find(|other| !other.removed && other.spec.placement.after.contains(name)) {
         return format!("`goatctl apply` of a corrected or the earlier file lets {} go on", owner.spec.name);
     }
+    if !state.can_take_back(service) {
+        return format!("once the cause is gone, `goatctl service resume {name}` continues it");
+    }
     format!("`goatctl service rollback {name}` takes it back")
 }
 

@@ -124,6 +124,15 @@ fn rollback_target<'a>(state: &'a State, service: &Service, to: Option<u32>) -> 
     Err(Refusal::Impossible { what: format!("{what}; see `goatctl service history {name}`") })
 }
 
+impl State {
+    /// Whether a rollback would undo the last revision. That of a restart would go on to the release before.
+    pub(crate) fn can_take_back(&self, service: &Service) -> bool {
+        let previous = self.revisions(service.id).iter().rev().skip(1);
+        let mut same = previous.take_while(|earlier| self.is_same_as_current(service, earlier));
+        !same.any(|earlier| earlier.has_worked(self.format())) && rollback_target(self, service, None).is_ok()
+    }
+}
+
 /// Returns the spec that a rollback would restore; `None` if it would be refused.
 pub(super) fn rollback_spec(state: &State, id: ServiceId, to: Option<u32>) -> Option<&ServiceSpec> {
     let target = rollback_target(state, state.service(id)?, to).ok()?;

@@ -110,6 +110,23 @@ fn the_remedy_of_a_failed_step_starts_no_release_without_it() {
 }
 
 #[test]
+fn the_remedy_of_a_failed_restart_is_no_rollback_to_the_release_before() {
+    let mut leader = leader_with(1, |spec| spec.update.monitor_ms = 5_000);
+    leader.run_workers_for(60_000, 10_000);
+    leader.update(WEB, |spec| spec.image = "app:2".into());
+    leader.run_workers_for(60_000, 10_000);
+    let mut restart = goat_core::state::command::Action::update_service(WEB, None, leader.spec(WEB));
+    if let goat_core::state::command::Action::UpdateService { force, .. } = &mut restart {
+        *force = true;
+    }
+    leader.done(restart);
+    leader.run_workers();
+    leader.end_newest(WEB, 1, TaskState::Failed);
+    let text = warnings(&leader).join("\n");
+    assert!(text.contains("`goatctl service resume web` continues it") && !text.contains("rollback"), "{text}");
+}
+
+#[test]
 fn an_update_that_fits_nowhere_is_stalled_and_its_service_is_not_down() {
     for mode in [Mode::Global, Mode::Replicated { replicas: 2 }] {
         let mut leader = leader_with(0, |spec| spec.mode = mode);
