@@ -235,7 +235,8 @@ pub fn loses_image_volume(spec: &ServiceSpec, path: &str) -> bool {
         let target = Path::new(&mount.target);
         target == Path::new(path) || (target.starts_with(path) && holds_data(mount))
     });
-    spec.job.is_none() && !spec.placement.allow_empty_volumes && !is_mounted
+    let is_in_memory = spec.container.tmpfs_options.keys().any(|target| Path::new(target) == Path::new(path));
+    spec.job.is_none() && !spec.placement.allow_empty_volumes && !is_mounted && !is_in_memory
 }
 
 /// Returns the paths for which [`loses_image_volume`] holds, by the images of a task's node.

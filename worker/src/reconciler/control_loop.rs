@@ -281,6 +281,7 @@ impl Reconciler {
             arriving_volumes: assignment.arriving_volumes.clone(),
             is_held: assignment.is_held,
             resumed_container: assignment.resumed_container.clone(),
+            replaced_image: None,
             updated_archives: assignment.updated_archives.clone(),
             is_job: assignment.is_job,
             archive_servers: assignment.archive_servers.clone(),

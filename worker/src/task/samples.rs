@@ -50,6 +50,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         arriving_volumes: Vec::new(),
         is_held: false,
         resumed_container: None,
+        replaced_image: None,
         updated_archives: Vec::new(),
         is_job: false,
         archive_servers: Default::default(),

@@ -42,6 +42,8 @@ pub struct StartRequest {
     pub is_held: bool,
     /// The container on this node that a transfer stops for the task.
     pub resumed_container: Option<String>,
+    /// The service's reference, if the spec has the id of that container's image in its place.
+    pub replaced_image: Option<String>,
     /// The targets of the archives that an update has changed since the slot's last start. None in a rollback.
     pub updated_archives: Vec<String>,
     /// Whether the task belongs to a job, which its spec does not say.

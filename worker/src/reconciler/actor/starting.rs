@@ -113,6 +113,9 @@ impl Actor {
         let resumed = self.runtime.resumed_image(request).await;
         match resumed {
             Ok(Some(image)) => {
+                if image != request.spec.image {
+                    request.replaced_image.get_or_insert_with(|| request.spec.image.clone());
+                }
                 let spec = Arc::make_mut(&mut request.spec);
                 spec.image = image;
                 if spec.pull == PullPolicy::Always {

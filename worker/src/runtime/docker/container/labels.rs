@@ -21,6 +21,8 @@ pub(crate) const TRANSFER: &str = "io.goat.transfer";
 pub(crate) const STAGING: &str = "io.goat.staging";
 /// Of volumes: the life with which one was created.
 pub(crate) const LIFE: &str = "io.goat.life";
+/// The reference of the service, on a container that was created with an id in its place.
+pub(crate) const IMAGE: &str = "io.goat.image";
 const SLOT: &str = "io.goat.slot";
 const ATTEMPT: &str = "io.goat.attempt";
 const FENCING_TOKEN: &str = "io.goat.fencing-token";
@@ -81,6 +83,9 @@ pub(crate) fn write(request: &StartRequest, node: NodeId) -> HashMap<String, Str
     }
     if let Some(cluster) = request.cluster {
         set(CLUSTER, cluster.to_string());
+    }
+    if let Some(image) = &request.replaced_image {
+        set(IMAGE, image.clone());
     }
     let sources = request.spec.mounts.iter().map(|mount| mount.source.as_str());
     let named = Vec::from_iter(sources.filter(|source| is_anonymous_name(source)));

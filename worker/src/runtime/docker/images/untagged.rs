@@ -18,7 +18,8 @@ pub(in crate::runtime::docker) async fn add(runtime: &DockerRuntime, images: &mu
         let (client, id) = (runtime.client()?, container.id.unwrap_or_default());
         let inspected = call_if_exists(timeouts::INSPECT, client.inspect_container(&id, None)).await?;
         let Some(config) = inspected.and_then(|inspected| inspected.config) else { continue };
-        let listed = listed_reference(&config.image.unwrap_or_default());
+        let of_service = config.labels.and_then(|mut own| own.remove(labels::IMAGE));
+        let listed = listed_reference(&of_service.or(config.image).unwrap_or_default());
         // The configuration of a container has the volumes of its image.
         let mut volumes = super::declared_volumes::as_mounted(&config.volumes.unwrap_or_default());
         // The reference may lead to another image now, or another task may have added this one.
@@ -35,5 +36,8 @@ pub(in crate::runtime::docker) async fn add(runtime: &DockerRuntime, images: &mu
 /// Docker lists a container with the id of its image once the reference leads elsewhere. Docker 20.10 can deadlock over the
 /// inspection of a paused one.
 fn may_have_lost_reference(container: &ContainerSummary) -> bool {
-    container.image == container.image_id && container.state == Some(ContainerSummaryStateEnum::RUNNING)
+    let [image, id] = [&container.image, &container.image_id]
+        .map(|it| it.as_deref().unwrap_or_default().trim_start_matches("sha256:"));
+    // A service may also name the image by the beginning of its id.
+    id.starts_with(image) && container.state == Some(ContainerSummaryStateEnum::RUNNING)
 }
