@@ -36,6 +36,9 @@ use crate::task::{Exit, StartRequest, TaskMeta};
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};
 pub use volume_data::{ContainerMount, LocalVolume, MountSource, MountedVolume, VolumeData, VolumeUser};
 
+/// The variable that marks the command of a dump or a load.
+pub(crate) const TRANSFER_VARIABLE: &str = "GOAT_TRANSFER_COMMAND";
+
 /// In the name of each volume into which `apply` sends files.
 pub(crate) const COPY_INFIX: &str = "__copy.";
 

@@ -125,6 +125,7 @@ SLOW_DUMPS = {
     "parallel": f"echo {shlex.quote(SLOW_QUERY + '; true')} >/tmp/one; seq 9 | xargs -P 4 -n 1 sh /tmp/one",
     "retried": f"timeout 600 sh -c {shlex.quote(f'until {SLOW_QUERY}; do sleep 1; done')}; true",
     "named": f"printf '%s\\n' '#!/bin/sh' 'trap : INT' '{SLOW_QUERY}' '{NEXT_LINE}' >/tmp/file; chmod +x /tmp/file; /tmp/file",
+    "detached": f"setsid sh -c {shlex.quote(f'{SLOW_QUERY}; {NEXT_LINE}')}; true",
     "found": f"find /etc -exec {SLOW_QUERY} \\;",
     "fed": f"yes | head -c 9000000 | gzip >/tmp/sleep.gz; exec {SLOW_QUERY} < <(gzip -dc /tmp/sleep.gz)",
 }

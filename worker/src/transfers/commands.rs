@@ -11,7 +11,7 @@ use crate::runtime::{self, AttachedCommand, Runtime};
 
 /// Returns the beginning of the marks of a node's commands. Several nodes may share a machine.
 pub(super) fn mark_prefix(node: NodeId) -> String {
-    format!("GOAT_TRANSFER_COMMAND={node}-")
+    format!("{}={node}-", runtime::TRANSFER_VARIABLE)
 }
 
 #[derive(Debug)]

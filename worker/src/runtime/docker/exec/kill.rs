@@ -27,6 +27,7 @@ use procfs::process::{Process, Stat, all_processes};
 
 use self::filters::Filters;
 use self::scripts::HeldScript;
+use crate::runtime::TRANSFER_VARIABLE;
 use crate::runtime::docker::daemon::proc_scan::container_processes;
 use crate::runtime::docker::pauses;
 
@@ -53,7 +54,10 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
     if getpgid(Some(pid)) != Ok(pid) {
         return kill(pid, Signal::SIGKILL).is_ok();
     }
-    let groups = groups_of(pid, &processes().unwrap_or_default());
+    let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let is_of_transfer =
+        environment.split(|byte| *byte == 0).any(|pair| pair.starts_with(TRANSFER_VARIABLE.as_bytes()));
+    let groups = groups_of(pid, &processes().unwrap_or_default(), is_of_transfer);
     if has_postgres(container) && (force_exits(container, pid, &groups) || unwind(pid, &groups)) {
         return true;
     }
@@ -102,13 +106,13 @@ fn processes() -> Option<Vec<Stat>> {
 }
 
 /// Returns the process groups of a command. Programs such as `timeout` and `su` make their own.
-/// A daemon and the jobs of a shell with a terminal are meant to outlive it.
-fn groups_of(leader: Pid, all: &[Stat]) -> BTreeSet<i32> {
+/// A daemon and the jobs of a shell with a terminal are meant to outlive it, unless it is a dump or a load.
+fn groups_of(leader: Pid, all: &[Stat], with_sessions: bool) -> BTreeSet<i32> {
     let mut groups = BTreeSet::from([leader.as_raw()]);
     let mut unvisited: Vec<&Stat> = all.iter().filter(|it| it.pid == leader.as_raw() && it.tty_nr == 0).collect();
     while let Some(parent) = unvisited.pop() {
         for child in all.iter().filter(|it| it.ppid == parent.pid) {
-            if child.session == parent.session || USER_SWITCHES.contains(&parent.comm.as_str()) {
+            if with_sessions || child.session == parent.session || USER_SWITCHES.contains(&parent.comm.as_str()) {
                 groups.insert(child.pgrp);
                 unvisited.push(child);
             }
@@ -221,8 +225,9 @@ mod tests {
             process("daemon", 14, 10, 14),
             process("postgres", 15, 1, 15),
         ];
-        assert_eq!(groups_of(Pid::from_raw(10), &all), BTreeSet::from([10, 11, 12, 13]));
+        assert_eq!(groups_of(Pid::from_raw(10), &all, false), BTreeSet::from([10, 11, 12, 13]));
+        assert_eq!(groups_of(Pid::from_raw(10), &all, true), BTreeSet::from([10, 11, 12, 13, 14]));
         all[0].tty_nr = 1;
-        assert_eq!(groups_of(Pid::from_raw(10), &all), BTreeSet::from([10]));
+        assert_eq!(groups_of(Pid::from_raw(10), &all, false), BTreeSet::from([10]));
     }
 }

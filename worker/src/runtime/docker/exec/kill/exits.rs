@@ -37,6 +37,7 @@ const HANDLER_ENDS: [c_long; 9] = [
 ];
 /// The code segment of 64-bit programs. Others have other numbers for their calls.
 const NATIVE_SEGMENT: u64 = 0x33;
+const SYSCALL_INSTRUCTION: c_long = 0x050f;
 const POLL: Duration = Duration::from_micros(200);
 const THAW_POLL: Duration = Duration::from_millis(50);
 
@@ -173,11 +174,14 @@ fn answer(id: Pid, stage: Stage, stop: Option<WaitStatus>) -> nix::Result<Stage>
     }
 }
 
-/// Lets a stopped thread run up to its next system call, or replaces the one that it begins.
+/// Replaces the system call that a stopped thread begins, or lets it run up to its next one.
 fn exit_at_next_call(id: Pid) -> nix::Result<()> {
     let registers = ptrace::getregs(id)?;
     if begins_call(&registers) {
         ptrace::setregs(id, user_regs_struct { orig_rax: libc::SYS_exit_group.cast_unsigned(), rdi: 1, ..registers })?;
+    } else if ptrace::write(id, std::ptr::without_provenance_mut(registers.rip as usize), SYSCALL_INSTRUCTION).is_ok() {
+        // It might compute for long. Only the process's own copy of that code has changed, and no interrupted call is repeated.
+        ptrace::setregs(id, user_regs_struct { orig_rax: u64::MAX, ..registers })?;
     }
     ptrace::syscall(id, None)
 }
@@ -209,7 +213,7 @@ mod tests {
     #[test]
     fn a_script_and_its_programs_end_before_the_next_line() {
         let directory = tempfile::tempdir().expect("a directory");
-        let script = "trap '' INT TERM; sleep 600 | (echo begun; until sleep 600; do :; done); touch next";
+        let script = "trap '' INT TERM; (while :; do :; done) | sleep 600 | (echo begun; until sleep 600; do :; done); touch next";
         let mut command = Command::new("sh");
         command.args(["-c", script]).current_dir(&directory).stdout(Stdio::piped()).process_group(0);
         // The tracer reaps it.
