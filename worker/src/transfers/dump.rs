@@ -22,8 +22,8 @@ use super::output::{ErrorOutput, is_redis_rejection, is_redis_unready};
 use super::sizes::warn_of_tiny_dump;
 use super::spool::Spool;
 
-/// Runs its arguments, and then prints [`END_MARK`].
-const MARKING_SCRIPT: &str = r#""$@" || exit; echo goat-end-of-dump"#;
+/// Runs its arguments, and then prints [`END_MARK`]. They may begin with `exec`.
+const MARKING_SCRIPT: &str = r#"("$@") || exit; echo goat-end-of-dump"#;
 const END_MARK: &[u8] = b"goat-end-of-dump\n";
 /// The only sign that `.dump` of sqlite3 has failed. Its load would succeed, and load nothing.
 const FAILED_SQLITE_END: &[u8] = b"ROLLBACK; -- due to errors\n";
