@@ -483,13 +483,13 @@ def test_a_mount_point_behind_a_link_is_added_or_refused(cluster: Cluster, direc
 
 
 def test_the_mount_points_of_a_tmpfs_with_options_and_of_a_former_link_are_added(cluster: Cluster, directory: Path) -> None:
-    for name in ("old/cache", "new"):
+    for name in ("old/cache", "old/html", "new"):
         (directory / name).mkdir(parents=True)
     (directory / "old/uploads").symlink_to("../shared/uploads")
     (directory / "new/page").write_text("new")
     cluster.goatctl("volume", "import", "site", directory / "old")
     project = Project(cluster, directory / "project", "inner")
-    web = service("site:/app:ro", "up:/app/uploads", tmpfs=["/app/cache:uid=33"])
+    web = service("site:/app:ro", "up:/app/uploads", tmpfs=["/app/cache:uid=33"], working_dir="/app/html")
     project.write({"web": web}, volumes={"site": {"name": "site"}, "up": {}})
     project.apply()
     project.inside("web", "echo picture >/app/uploads/file")

@@ -70,6 +70,8 @@ pub enum MountSource {
     /// Another volume, a directory or a file, at this path of the node.
     OnNode(PathBuf),
     Memory,
+    /// No mount, but Docker needs that directory as well.
+    WorkingDirectory,
 }
 
 impl VolumeUser {

@@ -27,7 +27,7 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> R
         let added = tokio::task::spawn_blocking(move || add_all(&volume, &mounts, &present, &dir));
         for path in added.await.map_err(io::Error::other)?? {
             job.warn(&format!(
-                "the new files of {name} get an empty {}, since a task has a mount there",
+                "the new files of {name} get an empty {}, since a task has a mount or its working directory there",
                 path.display()
             ));
         }
@@ -39,14 +39,19 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> R
 fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let refusal = |problem: String, mount: &ContainerMount, remedy: &str| {
         let target = mount.target.display();
+        let what = if mount.source == MountSource::WorkingDirectory { "working directory" } else { "mount" };
         Error::permanent(format!(
-            "{problem}, so no task could start with its mount at {target}; remove that mount first, or {remedy}"
+            "{problem}, so no task could start with its {what} at {target}; remove that {what} first, or {remedy}"
         ))
     };
     let mut added = Vec::new();
     for mount in mounts {
-        let Some(new) = MountPoint::of(mount, mounts, dir) else { continue };
-        let old = MountPoint::of(mount, mounts, present);
+        let Ok(new) = MountPoint::of(mount, mounts, dir) else {
+            let problem = format!("a link in the new files of {name} leads in a circle, or into /proc");
+            return Err(refusal(problem, mount, "correct the link"));
+        };
+        let Some(new) = new else { continue };
+        let old = MountPoint::of(mount, mounts, present).ok().flatten();
         if old.as_ref() == Some(&new) {
             continue;
         }
@@ -54,7 +59,7 @@ fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) ->
         let is_dir = match (&original, &mount.source) {
             (Some(path), _) | (None, MountSource::OnNode(path)) => !path.is_file(),
             (None, MountSource::Own(part)) => !present.join(part).is_file(),
-            (None, MountSource::Memory) => true,
+            (None, MountSource::Memory | MountSource::WorkingDirectory) => true,
         };
         let in_the_way = obstacle(&new.root, &new.path, is_dir)?;
         if new.root != dir {

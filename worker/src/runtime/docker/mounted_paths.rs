@@ -76,7 +76,12 @@ pub(super) fn of_container(container: ContainerInspectResponse, name: &str, dir:
         })
     };
     let unlisted = tmpfs_with_options(container.host_config);
-    container.mounts.iter().flatten().chain(&unlisted).filter_map(describe).collect()
+    let working = container.config.and_then(|config| config.working_dir).map(|dir| ContainerMount {
+        target: cleaned(&dir),
+        source: MountSource::WorkingDirectory,
+        is_read_only: false,
+    });
+    container.mounts.iter().flatten().chain(&unlisted).filter_map(describe).chain(working).collect()
 }
 
 /// Docker's list of mounts lacks these.

@@ -18,12 +18,19 @@ pub(super) struct MountPoint {
     pub is_read_only: bool,
 }
 
+/// Links lead in a circle, or into `/proc`.
+#[derive(Debug)]
+pub(super) struct BadLink;
+
 impl MountPoint {
-    /// `own`: the directory with the volume's files. `None` if the place is in the image or in memory, or if links lead in a circle.
-    pub(super) fn of(mount: &ContainerMount, all: &[ContainerMount], own: &Path) -> Option<Self> {
+    /// `own`: the directory with the volume's files. `None` if the place is in the image or in memory.
+    pub(super) fn of(mount: &ContainerMount, all: &[ContainerMount], own: &Path) -> Result<Option<Self>, BadLink> {
         // Docker mounts the shorter targets first.
         let depth = |it: &ContainerMount| it.target.iter().count();
-        let earlier = Vec::from_iter(all.iter().filter(|it| it.target != mount.target && depth(it) <= depth(mount)));
+        let is_working = |it: &ContainerMount| it.source == MountSource::WorkingDirectory;
+        let is_earlier =
+            |it: &ContainerMount| is_working(mount) || (it.target != mount.target && depth(it) <= depth(mount));
+        let earlier = Vec::from_iter(all.iter().filter(|it| !is_working(it) && is_earlier(it)));
         let mut seen = PathBuf::new();
         let mut rest: Vec<OsString> = mount.target.iter().rev().map(OsStr::to_owned).collect();
         let mut links = 0;
@@ -37,13 +44,13 @@ impl MountPoint {
             if let Some(link) = place.and_then(|place| place.root.join(place.path).read_link().ok()) {
                 links += 1;
                 if links > MAX_LINKS {
-                    return None;
+                    return Err(BadLink);
                 }
                 seen.pop();
                 rest.extend(link.iter().rev().map(OsStr::to_owned));
             }
         }
-        Self::at(&seen, &earlier, own)
+        if links > 0 && seen.starts_with("/proc") { Err(BadLink) } else { Ok(Self::at(&seen, &earlier, own)) }
     }
 
     /// Returns the place that the container sees at a path whose parents are no links.
@@ -58,7 +65,7 @@ impl MountPoint {
             }
             MountSource::Own(part) => (own.to_owned(), part.iter().chain(rest).collect()),
             MountSource::OnNode(dir) => (dir.clone(), rest.to_owned()),
-            MountSource::Memory => return None,
+            MountSource::Memory | MountSource::WorkingDirectory => return None,
         };
         Some(Self { root, path, is_read_only: outer.is_read_only })
     }
@@ -77,7 +84,8 @@ mod tests {
             [mount("/app", MountSource::Own("part".into())), mount("/other", MountSource::OnNode("/absent".into()))];
         let behind = |name: &str, link: &str| {
             std::os::unix::fs::symlink(link, own.path().join("part").join(name)).expect("linked");
-            let point = MountPoint::of(&mount(&format!("/app/{name}/inner"), MountSource::Memory), &all, own.path())?;
+            let point =
+                MountPoint::of(&mount(&format!("/app/{name}/inner"), MountSource::Memory), &all, own.path()).ok()??;
             Some(point.root.join(point.path))
         };
         for (name, link) in [("relative", "a"), ("absolute", "/app/a"), ("around", "../app/./a"), ("twice", "relative")]
@@ -85,8 +93,15 @@ mod tests {
             assert_eq!(behind(name, link), Some(own.path().join("part/a/inner")), "{name}");
         }
         assert_eq!(behind("across", "../other/a"), Some("/absent/a/inner".into()));
-        for (name, link) in [("up", ".."), ("out", "/etc"), ("circle", "circle")] {
+        for (name, link) in [("up", ".."), ("out", "/etc")] {
             assert_eq!(behind(name, link), None, "{name}");
+        }
+        for (name, link) in [("circle", "circle"), ("log", "/proc/1/fd/1")] {
+            behind(name, link);
+            assert!(
+                MountPoint::of(&mount(&format!("/app/{name}"), MountSource::Memory), &all, own.path()).is_err(),
+                "{name}"
+            );
         }
     }
 }
