@@ -98,7 +98,10 @@ impl DockerError {
     }
 
     pub(crate) fn into_start_error(self) -> Error {
-        if self.is_not_found() {
+        // `docker container prune` may be deleting it just now.
+        if self.is_not_found()
+            || matches!(&self, Self::Response { message, .. } if message.contains("marked for removal"))
+        {
             return Error::ContainerMissing;
         }
         self.classify(START_REASONS, FailureReason::StartFailed)
