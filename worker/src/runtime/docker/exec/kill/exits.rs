@@ -21,8 +21,15 @@ use procfs::process::Process;
 
 use super::{INTERRUPT_GRACE, UNWIND_LIMIT, processes};
 
-/// The calls in which a client waits for its server.
-const WAITS: [c_long; 5] = [libc::SYS_poll, libc::SYS_ppoll, libc::SYS_select, libc::SYS_pselect6, libc::SYS_recvfrom];
+/// The calls in which a client waits for its server. After a pause, `poll` goes on as `restart_syscall`.
+const WAITS: [c_long; 6] = [
+    libc::SYS_restart_syscall,
+    libc::SYS_poll,
+    libc::SYS_ppoll,
+    libc::SYS_select,
+    libc::SYS_pselect6,
+    libc::SYS_recvfrom,
+];
 /// The calls with which the handler of an interrupt ends, or does more than cancel a query.
 const HANDLER_ENDS: [c_long; 9] = [
     libc::SYS_rt_sigreturn,
