@@ -366,6 +366,18 @@ def test_a_deployer_is_warned_of_a_rename_that_it_cannot_take_back(cluster: Clus
 
 
 @pytest.mark.full
+def test_a_deployer_is_told_where_a_rename_has_put_changed_files(cluster: Cluster, project: Project) -> None:
+    deployer = [str(word) for word in cluster.issue_client("pipeline", "--role", "deployer", "--stack", project.name)]
+    project.put("site/index", "1")
+    project.write({"web": service("./site:/site")})
+    assert ".goat-kept" not in project.apply(*deployer)
+    project.inside("web", "echo own >/site/index")
+    project.put("site/index", "2")
+    project.write({"app": service("./site:/site")})
+    expect(project.apply("--prune", *deployer), ".goat-kept")
+    assert project.inside("app", "cat /site/.goat-kept/*/index") == "own"
+
+
 def test_a_rename_in_two_runs_keeps_the_old_service_until_the_new_one_works(project: Project) -> None:
     def write(key: str, check: str) -> None:
         health = {"test": ["CMD", check], "interval": "1s"}

@@ -377,6 +377,8 @@ struct Change {
     /// The services that get this archive.
     writers: Vec<Writer>,
     before: Option<List>,
+    /// Whether the volume has data, and no task that is replaced checks it for conflicts, as in a rename.
+    is_unchecked: bool,
     written: Vec<String>,
     /// The files that the project no longer has.
     removed: Vec<String>,
@@ -437,7 +439,13 @@ impl SentFiles {
             let removed = removed.map(|path| path.display().to_string()).collect();
             let mut writers = writers_of(stack.services.iter().map(|service| &service.spec), &directory.volume);
             writers.retain(has_archive);
-            changes.push(Change { directory: directory.clone(), writers, before, written, removed });
+            let is_server = |name: &String| {
+                stack.services.iter().any(|it| it.spec.name == *name && has_tasks(&it.spec) && !it.spec.runs_once())
+            };
+            let is_heir =
+                |writer: &Writer| is_server(&writer.service) && present.iter().all(|it| it.service != writer.service);
+            let is_unchecked = changes_live_files && writers.iter().any(is_heir);
+            changes.push(Change { directory: directory.clone(), writers, before, is_unchecked, written, removed });
         }
         Ok(Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } })
     }
@@ -486,8 +494,17 @@ impl SentFiles {
 
     /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
     pub async fn report_conflicts(&self, client: &Client) {
-        for Change { directory, writers, before, .. } in &self.changes {
-            let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else { continue };
+        for Change { directory, writers, before, is_unchecked, .. } in &self.changes {
+            let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else {
+                if *is_unchecked && directory.files.values().any(|file| file.hash.is_some()) {
+                    print_stderr(&format!(
+                        "warning: if a task had changed files of {}, too, its versions are now in .goat-kept of the volume {}; \
+                         seeing that needs a running task, and the right `exec`",
+                        directory.path, directory.volume
+                    ));
+                }
+                continue;
+            };
             let target = &archive.target;
             after.warn_about_left(service, target);
             after.warn_about_kept_since(before.as_ref(), service, target);
