@@ -115,8 +115,8 @@ fn the_remedy_of_a_failed_restart_is_no_rollback_to_the_release_before() {
     leader.run_workers_for(60_000, 10_000);
     leader.update(WEB, |spec| spec.image = "app:2".into());
     leader.run_workers_for(60_000, 10_000);
-    let mut restart = goat_core::state::command::Action::update_service(WEB, None, leader.spec(WEB));
-    if let goat_core::state::command::Action::UpdateService { force, .. } = &mut restart {
+    let mut restart = Action::update_service(WEB, None, leader.spec(WEB));
+    if let Action::UpdateService { force, .. } = &mut restart {
         *force = true;
     }
     leader.done(restart);

@@ -502,3 +502,15 @@ def test_a_restore_names_the_step_for_which_it_waits(cluster: Cluster, directory
     (cluster.files("data") / "wait").unlink()
     wait_until("the restore has ended", lambda: not cluster.active_transfers())
     expect(restore.stderr, f"goatctl service restart {name}")
+
+
+def test_an_image_that_is_named_by_a_short_id_is_guarded(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("by-id", "/rows")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    short_id = json.loads(cluster.docker(cluster.node_of("data"), "/images/by-id/json"))["Id"].removeprefix("sha256:")[:12]
+    cluster.goatctl("service", "update", "db", "--image", short_id, "--no-resolve-image", "--monitor", "0")
+    # A change of images lets the node list them again.
+    cluster.add_image_with_volumes("by-id-later", "/other")
+    wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr)
+    cluster.goatctl("exec", "db.1", "touch", "/rows/row")
+    expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
