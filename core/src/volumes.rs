@@ -3,6 +3,7 @@
 pub mod catalogue;
 mod commands;
 pub mod groups;
+pub mod job_archives;
 pub mod node_data;
 pub mod pg_restore;
 pub mod schedules;

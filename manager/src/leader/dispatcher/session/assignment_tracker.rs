@@ -193,7 +193,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.resumed_container = state.resumed_container(task).unwrap_or_default().into();
         assignment.updated_archives = goat_core::volumes::node_data::updated_archives(state, task);
         assignment.is_job = spec.job.is_some();
-        assignment.archive_servers = goat_core::volumes::node_data::archive_servers(state, spec).collect();
+        assignment.archive_servers = goat_core::volumes::job_archives::archive_servers(state, spec).collect();
         let lives = goat_core::state::lives_of(state, task).into_iter();
         assignment.volume_lives = lives.map(|(name, life)| (name, life.to_string())).collect();
         assignment.records_use = state.counts_uses_of(spec);
