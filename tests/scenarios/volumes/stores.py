@@ -3,9 +3,11 @@
 import json
 import mmap
 import os
+import platform
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -98,14 +100,23 @@ def test_a_write_to_a_mapped_page_is_in_the_backup_after_a_pause(cluster: Cluste
 def test_a_command_next_to_postgresql_is_not_killed_during_a_pause(cluster: Cluster, directory: Path, hook: Path) -> None:
     files = cluster.files("data")
     # The agent knows that server by the name of a process.
-    (files / "postgres").write_text("#!/bin/sh\ntrap 'echo >/data/interrupted' INT; echo >/data/began; sleep 600\n")
+    (files / "postgres").write_text("#!/bin/sh\necho >/data/began; sleep 600\n")
     (files / "postgres").chmod(0o755)
     with cluster.in_background("exec", "db.1", "/data/postgres", log=directory / "log") as client:
         wait_until("the command runs", (files / "began").exists)
+        node, container = cluster.node_of("data"), cluster.running("db")[0]["container_id"]
+        commands = json.loads(cluster.docker(node, f"/containers/{container}/json"))["ExecIDs"]
+
+        def states() -> list[Any]:
+            return [json.loads(cluster.docker(node, f"/exec/{command}/json")) for command in commands]
+
+        commands = [state["ID"] for state in states() if state["Running"]]
         # The pause outlasts the 3 s that an interrupted command gets.
         hook.write_text(f'if [ "$1" = backup ]; then kill {client.pid}; sleep 5; fi')
         back_up(cluster, directory, "--pause")
-    wait_until("the command has ended by itself", (files / "interrupted").exists)
+    wait_until("the command has ended", lambda: not any(state["Running"] for state in states()))
+    # Without ptrace, it ends of the interrupt. A killed one has 137.
+    assert [state["ExitCode"] for state in states()] == [1 if platform.machine() == "x86_64" else 130]
 
 
 def test_a_paused_backup_is_repeated_if_its_task_ends_meanwhile(cluster: Cluster, directory: Path, hook: Path) -> None:
