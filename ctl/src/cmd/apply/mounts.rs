@@ -91,7 +91,7 @@ impl Comparison<'_> {
             // Another program can take the place of one, as Valkey that of Redis.
             let leaves_data = (is_same_program || self.is_pruned(&old.name))
                 && at_targets().any(|mount| !self.is_still_used(mount, old));
-            let is_alike = has_same_command(old, spec) || (is_same_program && shares_address(old, spec));
+            let is_alike = has_same_image_and_command(old, spec) || (is_same_program && shares_address(old, spec));
             let drops_data = self.is_pruned(&old.name) && is_alike && self.lacks_heir(old);
             (leaves_data || drops_data || (is_same_program && sources > 0))
                 .then(|| (is_same_program, sources, at_targets().count()))
@@ -261,10 +261,14 @@ pub(super) fn shares_address(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     !addresses(a).is_disjoint(&addresses(b))
 }
 
-fn has_same_command(a: &ServiceSpec, b: &ServiceSpec) -> bool {
+pub(super) fn has_same_command(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    old.command == new.command && old.args == new.args
+}
+
+fn has_same_image_and_command(a: &ServiceSpec, b: &ServiceSpec) -> bool {
     // The images that two services build have different names, even from one source.
     let is_same_image = a.image == b.image || (has_same_program(a, b) && (!is_built(a) || !a.args.is_empty()));
-    is_same_image && a.command == b.command && a.args == b.args
+    is_same_image && has_same_command(a, b)
 }
 
 /// Whether two services have the same key and program in different stacks.

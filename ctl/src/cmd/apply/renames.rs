@@ -6,7 +6,7 @@ use goat_core::model::volume::path_mounts;
 use goat_core::model::{Resources, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
-use super::mounts::{has_same_program, shares_address};
+use super::mounts::{has_same_command, has_same_program, shares_address};
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::second_writers::Rivals;
 use crate::compose::DependencyCondition;
@@ -123,10 +123,6 @@ pub(super) fn takes_from(before: Option<&ServiceSpec>, spec: &ServiceSpec, old: 
 fn needs_same_room(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let reserves = |spec: &ServiceSpec| spec.reservations != Resources::default() || !spec.generic_resources.is_empty();
     reserves(old) && reserves(new) && has_same_command(old, new)
-}
-
-fn has_same_command(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    old.command == new.command && old.args == new.args
 }
 
 #[cfg(test)]

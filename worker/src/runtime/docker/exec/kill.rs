@@ -54,9 +54,7 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
     if getpgid(Some(pid)) != Ok(pid) {
         return kill(pid, Signal::SIGKILL).is_ok();
     }
-    let environment = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-    let is_of_transfer =
-        environment.split(|byte| *byte == 0).any(|pair| pair.starts_with(TRANSFER_VARIABLE.as_bytes()));
+    let is_of_transfer = has_mark(&environment_of(pid.as_raw()), TRANSFER_VARIABLE);
     let groups = groups_of(pid, &processes().unwrap_or_default(), is_of_transfer);
     if has_postgres(container) && (force_exits(container, pid, &groups) || unwind(pid, &groups)) {
         return true;
@@ -71,9 +69,16 @@ pub(super) fn kill_marked(mark: &str) -> bool {
     let _ = container_processes(Path::new("/proc"), |pid, container| {
         containers.entry(pid).or_default().insert(container.to_owned());
     });
-    let environment_of = |pid: i32| std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let commands = marked_commands(&processes().unwrap_or_default(), &containers, mark, environment_of);
     commands.into_iter().filter(|(pid, container)| kill_in_container(container, *pid)).count() > 0
+}
+
+fn environment_of(pid: i32) -> Vec<u8> {
+    std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default()
+}
+
+fn has_mark(environment: &[u8], mark: &str) -> bool {
+    environment.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
 }
 
 /// Returns the first process of each marked command, and its container.
@@ -84,15 +89,13 @@ fn marked_commands(
     mark: &str,
     environment_of: impl Fn(i32) -> Vec<u8>,
 ) -> Vec<(i32, String)> {
-    let is_marked =
-        |pid: i32| environment_of(pid).split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()));
     let none = BTreeSet::new();
     let mut commands = Vec::new();
     for process in all {
         let [own, of_parent] = [process.pid, process.ppid].map(|pid| containers.get(&pid).unwrap_or(&none));
         // Docker itself may run in a container.
         if let Some(container) = own.difference(of_parent).next()
-            && is_marked(process.pid)
+            && has_mark(&environment_of(process.pid), mark)
         {
             commands.push((process.pid, container.clone()));
         }
