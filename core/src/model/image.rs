@@ -88,6 +88,12 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.chars().all(|c| c.is_ascii_digit() || ('a'..='f').contains(&c))
 }
 
+/// Whether Docker would take the text for the id of an image, or for the beginning of one, if no image has that name.
+pub fn may_be_id(text: &str) -> bool {
+    let hex = text.strip_prefix("sha256:").unwrap_or(text);
+    !hex.is_empty() && hex.chars().all(|c| c.is_ascii_hexdigit())
+}
+
 /// Returns the name under which `docker login` stores the credentials for a registry.
 pub fn docker_login_key(registry: &str) -> &str {
     if registry == DEFAULT_REGISTRY { "https://index.docker.io/v1/" } else { registry }

@@ -509,8 +509,7 @@ def test_an_image_that_is_named_by_a_short_id_is_guarded(cluster: Cluster, direc
     cluster.create_container_service("db", ":", "--mount", "data:/data")
     short_id = json.loads(cluster.docker(cluster.node_of("data"), "/images/by-id/json"))["Id"].removeprefix("sha256:")[:12]
     cluster.goatctl("service", "update", "db", "--image", short_id, "--no-resolve-image", "--monitor", "0")
-    # A change of images lets the node list them again.
-    cluster.add_image_with_volumes("by-id-later", "/other")
-    wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr)
+    # Without a reason, a node lists its images only once a minute.
+    wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr, 15)
     cluster.goatctl("exec", "db.1", "touch", "/rows/row")
     expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')

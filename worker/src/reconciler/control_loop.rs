@@ -178,7 +178,10 @@ impl Reconciler {
             Event::Exited { task, container_id, exit } => {
                 containers::handle_exit(self, task, container_id.as_deref(), exit)
             }
-            Event::Started { task, container_id } => containers::handle_container_start(self, task, container_id),
+            Event::Started { task, container_id } => {
+                used_images::list_again_after_start(self, task);
+                containers::handle_container_start(self, task, container_id)
+            }
             Event::Resync { requested_at, observed } => adoption::resync(self, driver, requested_at, observed),
         }
     }
