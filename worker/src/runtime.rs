@@ -313,6 +313,12 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Whether a task can start from this reference without a pull.
+    async fn has_image(&self, reference: &str) -> Result<bool, Error> {
+        let listed = goat_core::model::image::listed_reference(reference);
+        Ok(self.images().await?.iter().any(|present| present.reference == listed))
+    }
+
     /// The directories in which the runtime keeps its data, for measuring their disks. The main one is first.
     async fn data_directories(&self) -> Result<Vec<PathBuf>, Error> {
         Ok(Vec::new())

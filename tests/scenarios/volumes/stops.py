@@ -513,3 +513,16 @@ def test_an_image_that_is_named_by_a_short_id_is_guarded(cluster: Cluster, direc
     wait_until("the node has reported the image", lambda: '"/rows"' in cluster.attempt("service", "scale", "db", "1").stderr, 15)
     cluster.goatctl("exec", "db.1", "touch", "/rows/row")
     expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
+
+
+def test_a_service_moves_with_an_image_that_is_named_by_its_id(cluster: Cluster) -> None:
+    cluster.create_container_service("db", "echo row >>/data/db", "--mount", "data:/data")
+    source = cluster.node_of("data")
+    target = other_than(source)
+    image = json.loads(cluster.docker(source, f"/images/{SHELL}/json"))["Id"]
+    cluster.docker(source, f"/images/{image}/get", "-o", cluster.root / "by-id.tar")
+    cluster.docker(target, "/images/load", "-X", "POST", "-T", cluster.root / "by-id.tar")
+    cluster.goatctl("service", "update", "db", "--image", image, "--no-resolve-image", "--monitor", "0")
+    cluster.goatctl("volume", "move", "data", "--to", target)
+    assert cluster.node_of("data") == target
+    assert cluster.goatctl("exec", "db.1", "cat", "/data/db").split() == ["row"] * 3

@@ -359,6 +359,10 @@ impl Runtime for DockerRuntime {
         }
     }
 
+    async fn has_image(&self, reference: &str) -> Result<bool, Error> {
+        Ok(timeouts::call_if_exists(timeouts::INSPECT, self.client()?.inspect_image(reference)).await?.is_some())
+    }
+
     async fn images(&self) -> Result<Vec<ImageInfo>, Error> {
         let mut listed = images::list(&self.client()?, &self.declared_volumes).await?;
         images::untagged::add(self, &mut listed).await?;

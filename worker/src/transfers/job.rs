@@ -182,8 +182,7 @@ impl Machine {
     pub async fn fetch_images(&self, order: &TransferOrder, transfer: TransferId) -> Result<(), Error> {
         for image in &order.images {
             let pull = if image.may_pull { PullPolicy::Missing } else { PullPolicy::Never };
-            let listed = goat_core::model::image::listed_reference(&image.reference);
-            if !self.runtime.images().await?.iter().any(|present| present.reference == listed) {
+            if !self.runtime.has_image(&image.reference).await? {
                 let spec = ServiceSpec { image: image.reference.clone(), pull, ..ServiceSpec::default() };
                 self.runtime.pull_image(&spec, image.login.clone()).await.map_err(Error::from).map_err(|error| {
                     let remedy = "give its service an image that the node can get, or scale it to 0";
