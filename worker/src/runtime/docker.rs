@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use bollard::models::SystemInfo;
 use bollard::{Docker, query_parameters as query};
+use futures::StreamExt;
 use goat_core::model::{ClusterId, Driver, HealthCheck, ImageInfo, NodeId, ServiceSpec, TaskId, TaskState};
 use goat_proto::v1::RegistryLogin;
 use goat_system::task_set::TaskSet;
@@ -210,6 +211,17 @@ impl DockerRuntime {
             Err(error) if error.is_not_found() => Ok(false),
             Err(error) => Err(error.into_unreachable()),
         }
+    }
+
+    /// Removes a container whose name is needed. It keeps that until a removal by another client, such as a prune, has ended.
+    async fn free_name(&self, name: &str) -> Result<(), Error> {
+        if self.remove_by_name(name).await? {
+            let options = query::WaitContainerOptionsBuilder::default().condition("removed").build();
+            let mut removed = self.client()?.wait_container(name, Some(options)).boxed();
+            // The creation that follows reports a name that is still in use.
+            let _ = tokio::time::timeout(timeouts::REMOVE, removed.next()).await;
+        }
+        Ok(())
     }
 }
 

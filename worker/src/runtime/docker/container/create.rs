@@ -72,7 +72,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         if let Some(outcome) = CreateOutcome::of_existing(observed) {
             return Ok(outcome);
         }
-        runtime.remove_by_name(&name).await?;
+        runtime.free_name(&name).await?;
     }
     Err(Error::Unreachable { problem: format!("the name {name} is still in use") })
 }

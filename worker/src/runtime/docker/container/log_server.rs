@@ -54,7 +54,7 @@ async fn try_driver(
         ..ContainerCreateBody::default()
     };
     // An interrupted check has left its container.
-    runtime.remove_by_name(name).await?;
+    runtime.free_name(name).await?;
     let client = runtime.client()?;
     let create =
         client.create_container(Some(query::CreateContainerOptionsBuilder::default().name(name).build()), body);

@@ -76,7 +76,7 @@ async fn is_missing(runtime: &DockerRuntime, request: &StartRequest, path: &str)
     let body = volume_access::unstarted_container(runtime, &request.spec.image, mount);
     let name = format!("goat-path-{}-{}-{}", runtime.node, request.meta.service_id, request.meta.slot);
     // An interrupted check has left its container.
-    runtime.remove_by_name(&name).await?;
+    runtime.free_name(&name).await?;
     let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
     let client = runtime.client()?;
     match with_timeout(timeouts::START, client.create_container(Some(options), body)).await {

@@ -40,7 +40,7 @@ pub(super) async fn fill_whole_volumes(
         let volume = request.source_of(whole);
         let name = format!("goat-fill-{}-{volume}", runtime.node);
         // An agent that was interrupted has left its container.
-        runtime.remove_by_name(&name).await?;
+        runtime.free_name(&name).await?;
         let mount = volumes::with_labels(options::mount(whole, volume), whole, request);
         let body = unstarted_container(runtime, &request.spec.image, mount);
         let options = query::CreateContainerOptionsBuilder::default().name(&name).build();

@@ -116,7 +116,7 @@ impl Location {
         let lock = runtime.volume_locks.of(&self.volume).lock_owned().await;
         let name = format!("goat-files-{}-{}", runtime.node, self.volume);
         // An agent that was interrupted has left its container.
-        runtime.remove_by_name(&name).await?;
+        runtime.free_name(&name).await?;
         let body = unstarted_container(runtime, &self.image, self.mount.clone());
         let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
         let created = with_timeout(timeouts::START, runtime.client()?.create_container(Some(options), body)).await;
