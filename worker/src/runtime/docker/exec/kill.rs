@@ -9,7 +9,7 @@
 mod exits;
 #[cfg(not(target_arch = "x86_64"))]
 mod exits {
-    pub(super) fn force(_: std::collections::BTreeSet<i32>, _: impl Fn() -> bool) -> bool {
+    pub(super) fn force(_: std::collections::BTreeSet<i32>, _: impl Fn() -> bool, _: impl FnOnce()) -> bool {
         false
     }
 }
@@ -59,6 +59,11 @@ pub(super) fn kill_in_container(container: &str, pid: i32) -> bool {
     if has_postgres(container) && (force_exits(container, pid, &groups) || unwind(pid, &groups)) {
         return true;
     }
+    kill_groups(&groups)
+}
+
+/// Returns whether one of the groups had a process.
+fn kill_groups(groups: &BTreeSet<i32>) -> bool {
     groups.iter().filter(|group| killpg(Pid::from_raw(**group), Signal::SIGKILL).is_ok()).count() > 0
 }
 
@@ -141,7 +146,9 @@ fn force_exits(container: &str, leader: Pid, groups: &BTreeSet<i32>) -> bool {
     let is_frozen = move || pauses::is_frozen(&container, leader.as_raw());
     // A shell with a terminal has jobs in other groups, which `unwind` lets it hang up.
     let has_no_terminal = Process::new(leader.as_raw()).and_then(|it| it.stat()).is_ok_and(|it| it.tty_nr == 0);
-    has_no_terminal && exits::force(groups.clone(), is_frozen)
+    let remaining = groups.clone();
+    let end_otherwise = move || _ = unwind(leader, &remaining) || kill_groups(&remaining);
+    has_no_terminal && exits::force(groups.clone(), is_frozen, end_otherwise)
 }
 
 /// Ends the processes of a command, children before their parents. Returns whether all but its [`Filters`] have ended.

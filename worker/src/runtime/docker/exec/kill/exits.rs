@@ -65,8 +65,12 @@ struct Threads(BTreeMap<Pid, Stage>);
 
 /// Returns whether all processes of the groups have ended. They go on if the agent may not trace them. Blocks.
 ///
-/// Frozen ones count as ended: they exit when they are thawed, before they do anything else.
-pub(super) fn force(groups: BTreeSet<i32>, is_frozen: impl Fn() -> bool + Send + 'static) -> bool {
+/// Frozen ones count as ended: they exit when they are thawed, before they do anything else. If that fails, `end_otherwise` is called.
+pub(super) fn force(
+    groups: BTreeSet<i32>,
+    is_frozen: impl Fn() -> bool + Send + 'static,
+    end_otherwise: impl FnOnce() + Send + 'static,
+) -> bool {
     let (verdict, receiver) = std::sync::mpsc::sync_channel(2);
     // The end of its thread releases what is still traced.
     let tracer = std::thread::spawn(move || {
@@ -84,11 +88,17 @@ pub(super) fn force(groups: BTreeSet<i32>, is_frozen: impl Fn() -> bool + Send +
         };
         let _ = verdict.send(end() == Ok(true));
     });
-    let has_ended = receiver.recv() == Ok(true);
-    if !has_ended {
+    if receiver.recv() != Ok(true) {
         let _ = tracer.join();
+        return false;
     }
-    has_ended
+    std::thread::spawn(move || {
+        let _ = tracer.join();
+        if receiver.recv() == Ok(false) {
+            end_otherwise();
+        }
+    });
+    true
 }
 
 impl Threads {
@@ -212,7 +222,7 @@ fn unless_gone(result: nix::Result<()>) -> nix::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader};
-    use std::os::unix::process::CommandExt;
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
     use std::process::{Command, Stdio};
 
     use super::*;
@@ -229,8 +239,31 @@ mod tests {
         let mut output = BufReader::new(child.stdout.take().expect("a pipe")).lines();
         assert_eq!(output.next().expect("a line").expect("text"), "begun");
 
-        assert!(force(BTreeSet::from([child.id().cast_signed()]), || false));
+        assert!(force(BTreeSet::from([child.id().cast_signed()]), || false, || ()));
         assert!(output.next().is_none());
         assert!(!directory.path().join("next").exists());
+    }
+
+    #[test]
+    fn a_command_that_cannot_be_traced_after_its_thaw_is_ended_in_another_way() {
+        let sleeper = |group| Command::new("sleep").arg("600").process_group(group).spawn().expect("it starts");
+        let mut first = sleeper(0);
+        let group = first.id().cast_signed();
+        let second = std::sync::OnceLock::new();
+        // A process that is traced already cannot be seized again.
+        let is_frozen = move || {
+            let is_first_look = second.get().is_none();
+            let id = second.get_or_init(|| sleeper(group)).id().cast_signed();
+            is_first_look && ptrace::seize(Pid::from_raw(id), Options::empty()).is_ok()
+        };
+        let kill_all = move || nix::sys::signal::killpg(Pid::from_raw(group), Signal::SIGKILL).expect("they exist");
+
+        assert!(force(BTreeSet::from([group]), is_frozen, kill_all));
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while Process::new(group).and_then(|it| it.stat()).is_ok_and(|it| it.state != 'Z') {
+            assert!(Instant::now() < deadline, "the command still runs");
+            std::thread::sleep(THAW_POLL);
+        }
+        assert_eq!(first.wait().expect("it has ended").signal(), Some(libc::SIGKILL));
     }
 }
