@@ -364,6 +364,8 @@ pub fn name_of(mount: &Mount, spec: &ServiceSpec, task: &Task, node: Option<&Nod
 pub fn way_to_start_empty(spec: &ServiceSpec) -> &'static str {
     if binding_mounts(spec).chain(path_mounts(spec)).next().is_some() {
         "mount one there that has {{.Task.ID}} in its name, and ends with its task"
+    } else if spec.stack().is_some() {
+        "confirm this with `allow_empty_volumes: true` under `x-goat` in its file"
     } else {
         "confirm this with --allow-empty-volumes"
     }
