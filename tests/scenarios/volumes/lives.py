@@ -548,3 +548,11 @@ def test_a_node_that_returns_between_two_restores_keeps_its_data(cluster: Cluste
     cluster.goatctl("volume", remedy, "uploads", "--to", target, "--monitor", "0", *(["--force"] if remedy == "restore" else []))
     assert cluster.goatctl("exec", "db.1", "cat", "/uploads/db") == rows
     assert (cluster.files("uploads", home) / "db").read_text() == "new"
+
+
+def test_a_dump_may_begin_with_exec(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "rows")
+    back_up(cluster, *store_flags(directory), "--dump", "exec cat /data/db", "--load", LOAD)
+    (cluster.files("data") / "db").write_text("later rows")
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"

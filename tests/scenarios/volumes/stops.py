@@ -526,3 +526,15 @@ def test_a_service_moves_with_an_image_that_is_named_by_its_id(cluster: Cluster)
     cluster.goatctl("volume", "move", "data", "--to", target)
     assert cluster.node_of("data") == target
     assert cluster.goatctl("exec", "db.1", "cat", "/data/db").split() == ["row"] * 3
+
+
+def test_the_volumes_of_an_image_stay_guarded_after_its_tag_has_moved(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("moving", "/rows")
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    cluster.goatctl("service", "update", "db", "--image", "moving", "--no-resolve-image", "--monitor", "0")
+    cluster.goatctl("exec", "db.1", "touch", "/rows/row")
+    cluster.add_image_with_volumes("moving", "/later")
+    cluster.create_container_service("other", ":", "--constraint", f"node.name=={cluster.node_of('data')}")
+    cluster.goatctl("service", "update", "other", "--image", "moving", "--no-resolve-image", "--monitor", "0")
+    wait_until("the node has reported the new image", lambda: '"/later"' in cluster.attempt("service", "scale", "other", "1").stderr)
+    expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
