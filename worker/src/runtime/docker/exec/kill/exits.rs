@@ -256,14 +256,12 @@ mod tests {
             let id = second.get_or_init(|| sleeper(group)).id().cast_signed();
             is_first_look && ptrace::seize(Pid::from_raw(id), Options::empty()).is_ok()
         };
-        let kill_all = move || nix::sys::signal::killpg(Pid::from_raw(group), Signal::SIGKILL).expect("they exist");
+        let (fallback, called) = std::sync::mpsc::sync_channel(1);
 
-        assert!(force(BTreeSet::from([group]), is_frozen, kill_all));
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while Process::new(group).and_then(|it| it.stat()).is_ok_and(|it| it.state != 'Z') {
-            assert!(Instant::now() < deadline, "the command still runs");
-            std::thread::sleep(THAW_POLL);
-        }
+        assert!(force(BTreeSet::from([group]), is_frozen, move || _ = fallback.send(())));
+        let outcome = called.recv_timeout(Duration::from_secs(30));
+        nix::sys::signal::killpg(Pid::from_raw(group), Signal::SIGKILL).expect("they still exist");
+        assert_eq!(outcome, Ok(()));
         assert_eq!(first.wait().expect("it has ended").signal(), Some(libc::SIGKILL));
     }
 }
