@@ -538,3 +538,17 @@ def test_the_volumes_of_an_image_stay_guarded_after_its_tag_has_moved(cluster: C
     cluster.goatctl("service", "update", "other", "--image", "moving", "--no-resolve-image", "--monitor", "0")
     wait_until("the node has reported the new image", lambda: '"/later"' in cluster.attempt("service", "scale", "other", "1").stderr)
     expect(cluster.refusal(*backup(directory, "--stop")), 'keeps files in "/rows"')
+
+
+def test_a_prune_of_docker_spares_an_image_with_a_volume_below_usr(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("below-usr", "/usr/src/app/media")
+    cluster.create_container_service("db", LINGERING, "--mount", "data:/data", "--mount", "media:/usr/src/app/media", "--stop-grace", "2m")
+    home = cluster.node_of("data")
+    (cluster.files("data") / "may-end").touch()
+    cluster.goatctl("service", "update", "db", "--image", "below-usr", "--no-resolve-image", "--monitor", "0")
+    (cluster.files("data") / "may-end").unlink()
+    try:
+        prune_during_backup(cluster, directory, home)
+        wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\n" * 3)
+    finally:
+        cluster.add_image(SHELL)

@@ -83,7 +83,7 @@ pub(super) async fn run(
             open_store(job, &restic, order, backup, name, &origin).await?;
             warn_of_inner_store(job, restic.store(), name).await;
             if method == BackupMethod::Stop {
-                job.machine.pin(name, job.id).await;
+                job.pin(name).await;
             }
             Ok(())
         }

@@ -78,7 +78,7 @@ pub(super) async fn run(
     if phase == TransferPhase::Copying {
         return staged.commit(job, order, name, HashMap::new()).await;
     }
-    job.machine.fetch_images(order, job.id).await?;
+    job.machine.fetch_images(order, job).await?;
     staging::pin_present(job, order, name).await
 }
 

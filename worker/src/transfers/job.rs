@@ -99,11 +99,14 @@ impl Machine {
         Ok(containers)
     }
 
-    /// Keeps `docker system prune` from deleting a volume while a transfer has stopped its tasks. The transfer goes on without that.
-    pub async fn pin(&self, name: &str, transfer: TransferId) {
-        if let Err(error) = self.volumes().pin(name, transfer).await {
+    /// Keeps `docker system prune` from deleting a volume while a transfer has stopped its tasks. Returns whether it does.
+    /// The transfer goes on without that.
+    pub async fn pin(&self, name: &str, transfer: TransferId) -> bool {
+        let pinned = self.volumes().pin(name, transfer).await;
+        if let Err(error) = &pinned {
             warn!(transfer_id = %transfer, volume = name, %error, "a volume is not protected from a prune during its transfer");
         }
+        pinned.is_ok()
     }
 
     /// Lets the node report the life of the data that a volume has got, in case its row is given up, and gives the copy a new id.
@@ -179,7 +182,7 @@ impl Machine {
     }
 
     /// Gets and pins the images of the tasks that will follow the volumes, so that none is stopped for one that cannot start.
-    pub async fn fetch_images(&self, order: &TransferOrder, transfer: TransferId) -> Result<(), Error> {
+    pub async fn fetch_images(&self, order: &TransferOrder, job: &Job<'_>) -> Result<(), Error> {
         for image in &order.images {
             let pull = if image.may_pull { PullPolicy::Missing } else { PullPolicy::Never };
             if !self.runtime.has_image(&image.reference).await? {
@@ -195,9 +198,10 @@ impl Machine {
         }
         let references: Vec<&str> = order.images.iter().map(|image| image.reference.as_str()).collect();
         if !references.is_empty()
-            && let Err(error) = self.volumes().pin_images(&references, transfer).await
+            && let Err(error) = self.volumes().pin_images(&references, job.id).await
         {
-            warn!(transfer_id = %transfer, %error, "an image is not protected from a prune during a transfer");
+            warn!(transfer_id = %job.id, %error, "an image is not protected from a prune during a transfer");
+            job.warn_of_prunes();
         }
         Ok(())
     }
@@ -334,6 +338,17 @@ impl<'a> Job<'a> {
     /// Adds a warning, unless an earlier attempt has added it.
     pub fn warn(&self, text: &str) {
         self.set_progress(|progress| progress.warning = with_warning(&progress.warning, text));
+    }
+
+    /// Like [`Machine::pin`], and tells the user of a failure.
+    pub async fn pin(&self, name: &str) {
+        if !self.machine.pin(name, self.id).await {
+            self.warn_of_prunes();
+        }
+    }
+
+    pub fn warn_of_prunes(&self) {
+        self.warn("a prune of Docker on the node could harm this transfer, since a pin has not started; the agent's log says why");
     }
 
     pub fn note(&self, text: impl Into<String>) {

@@ -90,7 +90,7 @@ impl VolumeReceiver {
             }
             staging::warn_of_undeletable(job, name).await?;
         }
-        job.machine.fetch_images(order, job.id).await?;
+        job.machine.fetch_images(order, job).await?;
         let mut last = Duration::MAX;
         for number in 1..=MAX_PASSES {
             let began = Instant::now();

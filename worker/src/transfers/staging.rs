@@ -154,7 +154,7 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
         stopped_tasks::check_before_replacement(job, order, name).await?;
-        job.machine.pin(name, job.id).await;
+        job.pin(name).await;
     }
     Ok(())
 }

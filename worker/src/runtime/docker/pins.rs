@@ -32,8 +32,9 @@ const TRANSFER: &str = "io.goat.pin.transfer";
 const VOLUME: &str = "io.goat.pin.volume";
 /// The label of a pin whose image is that of a task, and stays.
 const KEEPS_IMAGE: &str = "io.goat.pin.keeps-image";
-/// The directories with `sleep` and its libraries, as far as the node has them.
-const PROGRAM_DIRS: [&str; 4] = ["/usr", "/bin", "/lib", "/lib64"];
+/// The directories with `sleep` and its libraries, as far as the node has them. Docker cannot mount a volume that an image declares
+/// below one of them, and many images have one in `/usr/src` or `/usr/share`.
+const PROGRAM_DIRS: [&str; 6] = ["/usr/bin", "/usr/lib", "/usr/lib64", "/bin", "/lib", "/lib64"];
 /// A week, after which a pin ends even if its agent never returns.
 const LIFETIME_SECONDS: &str = "604800";
 /// A tar archive without files.
