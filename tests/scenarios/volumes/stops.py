@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster, docker_cluster
-from support.programs import expect, output_of_failure, run, started
+from support.programs import TIMEOUT_SECONDS, expect, output_of_failure, run, started
 from support.projects import Project, service
 from support.restic import PASSWORD, locked, locks, restic
 from support.sample_data import count, create_db, other_than, wait_for_writer
@@ -552,3 +552,19 @@ def test_a_prune_of_docker_spares_an_image_with_a_volume_below_usr(cluster: Clus
         wait_until("the next task has added its row", lambda: (cluster.files("data") / "db").read_text() == "row\n" * 3)
     finally:
         cluster.add_image(SHELL)
+
+
+def test_docker_refuses_to_remove_the_files_that_an_import_has_collected(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", LINGERING, "--mount", "data:/data", "--stop-grace", "2m")
+    home = cluster.node_of("data")
+    (directory / "new").mkdir()
+    for name in ("picture", "may-end"):
+        (directory / "new" / name).write_text("pixels")
+    with cluster.in_background("volume", "import", "data", directory / "new", "--force", "--monitor", "0", log=directory / "log") as importing:
+        wait_until("the task is asked to stop", lambda: any(it["waits_for"] == "db.1 to stop" for it in cluster.active_transfers()))
+        dangling = cluster.docker(home, "/volumes?filters=" + quote(json.dumps({"dangling": ["true"]})))
+        (cluster.files("data") / "may-end").touch()
+        assert importing.wait(TIMEOUT_SECONDS) == 0
+    assert "goat-staging" not in dangling
+    assert (cluster.files("data") / "picture").read_text() == "pixels"
+    wait_until("the staging volume is gone", lambda: "goat-staging" not in cluster.docker(home, "/volumes"))

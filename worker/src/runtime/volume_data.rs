@@ -115,6 +115,9 @@ pub trait VolumeData: Send + Sync {
     /// volumes, the images and the networks of the tasks that stop for it. May be repeated.
     async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error>;
 
+    /// Like [`Self::pin`], for the transfer's staging volume, which must exist.
+    async fn pin_staging(&self, transfer: TransferId) -> Result<(), Error>;
+
     /// Like [`Self::pin`], for the images with these references.
     async fn pin_images(&self, images: &[&str], transfer: TransferId) -> Result<(), Error>;
 

@@ -62,6 +62,7 @@ pub(super) async fn run(
     let staged = Staged::open(job, 0).await?;
     if staged.mark()?.is_none() {
         staging::check_replaceable(job, order, name).await?;
+        staging::pin(job).await;
         job.note("receiving the files");
         let upload = tokio::time::timeout(CLIENT_TIMEOUT, async { uploads.receiver.lock().await.recv().await }).await;
         let Upload { archive, result } = upload.ok().flatten().ok_or_else(silent_client)?;

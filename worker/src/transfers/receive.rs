@@ -90,6 +90,7 @@ impl VolumeReceiver {
             }
             staging::warn_of_undeletable(job, name).await?;
         }
+        staging::pin(job).await;
         job.machine.fetch_images(order, job).await?;
         let mut last = Duration::MAX;
         for number in 1..=MAX_PASSES {

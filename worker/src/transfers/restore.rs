@@ -32,6 +32,7 @@ pub(super) async fn run(
     if staged.mark()?.is_none() {
         if !is_load {
             staging::check_replaceable(job, order, name).await?;
+            staging::pin(job).await;
             job.machine.fetch_images(order, job).await?;
         }
         let restic = Restic::new(job.machine, &restore.environment).without_cache();

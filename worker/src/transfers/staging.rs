@@ -21,7 +21,7 @@ use goat_tree_copy::Tree;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
@@ -124,6 +124,14 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     // Once the tasks have stopped, the exchange waits for a reader that has come since.
     job.machine.check_users(name, |user| user.can_write || is_preparing).await
+}
+
+/// Keeps Docker from deleting the staging volume, since nothing would notice that some of its files are gone.
+pub(super) async fn pin(job: &Job<'_>) {
+    if let Err(error) = job.machine.volumes().pin_staging(job.id).await {
+        warn!(transfer_id = %job.id, %error, "a staging volume is not protected from its removal");
+        job.warn_of_prunes();
+    }
 }
 
 /// Warns of a replaced file that will keep the staging volume on the disk. Its deletion comes after the transfer's last report.

@@ -106,6 +106,10 @@ impl VolumeData for FakeRuntime {
         Ok(())
     }
 
+    async fn pin_staging(&self, _: TransferId) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn pin_images(&self, _: &[&str], _: TransferId) -> Result<(), Error> {
         Ok(())
     }

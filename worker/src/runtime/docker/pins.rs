@@ -6,6 +6,7 @@
 //! | pin | for each | image |
 //! | --- | --- | --- |
 //! | of a volume | volume of the transfer, and other volume of its tasks that a prune would take | an empty one |
+//! | of a volume | staging volume, which `docker volume rm` of all dangling volumes would take | an empty one |
 //! | of an image | image of those tasks, with a network that a user has made for them | that image |
 
 use std::collections::{BTreeSet, HashMap};
@@ -120,7 +121,7 @@ fn is_running_for(pin: &ContainerSummary, volume: &str, transfer: TransferId) ->
     is_for(pin, volume, transfer) && pin.state == Some(ContainerSummaryStateEnum::RUNNING)
 }
 
-async fn add_volume(runtime: &DockerRuntime, volume: &str, transfer: TransferId) -> Result<(), Error> {
+pub(super) async fn add_volume(runtime: &DockerRuntime, volume: &str, transfer: TransferId) -> Result<(), Error> {
     if list(runtime).await?.iter().any(|pin| is_running_for(pin, volume, transfer)) {
         return Ok(());
     }

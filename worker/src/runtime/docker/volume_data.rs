@@ -151,13 +151,19 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn remove_staging(&self, transfer: TransferId) -> Result<(), Error> {
-        let removed = volumes::remove(self, &staging_name(transfer)).await;
+        let name = staging_name(transfer);
+        pins::remove(self, |pin| pins::volume_of(pin) == Some(&name)).await?;
+        let removed = volumes::remove(self, &name).await;
         self.volumes.is_outdated.notify_one();
         removed
     }
 
     async fn pin(&self, name: &str, transfer: TransferId) -> Result<(), Error> {
         pins::add(self, name, transfer).await
+    }
+
+    async fn pin_staging(&self, transfer: TransferId) -> Result<(), Error> {
+        pins::add_volume(self, &staging_name(transfer), transfer).await
     }
 
     async fn pin_images(&self, images: &[&str], transfer: TransferId) -> Result<(), Error> {
