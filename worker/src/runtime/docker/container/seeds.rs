@@ -146,8 +146,8 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             let path = shell_path(&path);
             let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
             return Err(target.failed(format_args!(
-                "{} has changed in the project and in the task{more}; get the task's version with \
-                 `{fetch}`, or delete it there with `goatctl exec {task} -- rm -r {path}`; then {retry}",
+                "{} has changed in the project and in the task{more}; save the task's version with \
+                 `{fetch}`, and delete it there with `goatctl exec {task} -- rm -r {path}`; then {retry}",
                 first.display()
             )));
         }
