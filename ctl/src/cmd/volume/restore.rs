@@ -51,6 +51,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     warn_if_empty("--backup", backup.as_deref());
     warn_if_empty("--to", to.as_deref());
     let has_target = to.is_some();
+    let saved_in = store.clone();
     let may_miss_store = !has_target && new_name.is_some() && store.repository.starts_with('/');
     let snapshot = backup.unwrap_or_default();
     let load_command = match load {
@@ -106,7 +107,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         false if may_miss_store && failure.message.contains(NO_BACKUP) => {
             failure.with_hint("each node has its own directory; name the one with the backups with --to")
         }
-        false => failure,
+        false => stores::explain_missing(failure, &saved_in),
     })
 }
 

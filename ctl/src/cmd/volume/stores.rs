@@ -11,6 +11,20 @@ use crate::exit::{Failure, print_stderr};
 
 /// The number of nodes that are asked for the directories of a volume without a ready node.
 const MAX_READERS: usize = 16;
+/// A part of restic's error about a store that it does not find.
+const NO_STORE: &str = "Is there a repository";
+
+/// Adds a hint if a node lacks the directory of a store, as after a move.
+pub(super) fn explain_missing(failure: Failure, store: &BackupStore) -> Failure {
+    if store.repository.starts_with('/') && failure.message.contains(NO_STORE) {
+        failure.with_hint(
+            "each node has its own directory, and it does not move with a volume; `goatctl volume backups NAME --node NODE` reads \
+             that of another node, from which you can copy it",
+        )
+    } else {
+        failure
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Listings {
@@ -69,7 +83,7 @@ pub(super) async fn read(
     };
     let mut answers = join_all(readers.iter().map(ask)).await;
     if answers.iter().all(Result::is_err) {
-        let first = answers.drain(..).find_map(Result::err);
+        let first = answers.drain(..).find_map(Result::err).map(|failure| explain_missing(failure, &store));
         return Err(first.unwrap_or_else(|| Failure::failed("no node with Docker is ready to read the store")));
     }
     let mut listings = Listings::default();
