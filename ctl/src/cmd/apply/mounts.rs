@@ -145,7 +145,12 @@ impl Comparison<'_> {
             format!("to keep the data, mount \"{source}:{target}{mode}\"")
         } else {
             let declaration = format!("`kept: {{name: \"{source}\"}}` under `volumes`{options}");
-            format!("to keep the data, mount \"kept:{target}{mode}\", and declare {declaration}")
+            let consequence = if source.contains("__copy.") {
+                "; that mount gets no files of the project, so if it must, give the directory its earlier name instead"
+            } else {
+                ""
+            };
+            format!("to keep the data, mount \"kept:{target}{mode}\", and declare {declaration}{consequence}")
         };
         findings.refuse(change.to_string(), remedy);
     }
