@@ -52,7 +52,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     warn_if_empty("--to", to.as_deref());
     let has_target = to.is_some();
     let saved_in = store.clone();
-    let may_miss_store = !has_target && new_name.is_some() && store.repository.starts_with('/');
+    let has_new_name = new_name.is_some();
     let snapshot = backup.unwrap_or_default();
     let load_command = match load {
         Some(command) => command.0,
@@ -101,14 +101,20 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     })?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(ways_to_a_task),
-        false if has_target && failure.message.contains(IS_DUMP) => {
-            failure.with_hint("omit --to: a dump is loaded where its task runs")
-        }
-        false if may_miss_store && failure.message.contains(NO_BACKUP) => {
-            failure.with_hint("each node has its own directory; name the one with the backups with --to")
-        }
-        false => stores::explain_missing(failure, &saved_in),
+        false => with_hint_about_place(failure, &saved_in, has_target, has_new_name),
     })
+}
+
+/// Explains a failure that comes from the node on which the restore has run.
+fn with_hint_about_place(failure: Failure, store: &BackupStore, has_target: bool, has_new_name: bool) -> Failure {
+    let may_miss_store = !has_target && has_new_name && store.repository.starts_with('/');
+    if has_target && failure.message.contains(IS_DUMP) {
+        failure.with_hint("omit --to: a dump is loaded where its task runs")
+    } else if may_miss_store && failure.message.contains(NO_BACKUP) {
+        failure.with_hint("each node has its own directory; name the one with the backups with --to")
+    } else {
+        stores::explain_missing(failure, store)
+    }
 }
 
 /// The managers compare earlier copies with the last backup. Any copy may be newer than another one, which a user has `chosen`.
