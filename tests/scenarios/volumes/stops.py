@@ -352,6 +352,12 @@ def test_a_prune_of_docker_spares_the_other_volume_and_the_sidecar_of_a_stopped_
     assert wait_until("the sidecar runs again", lambda: project.inside("sidecar", "echo back")) == "back"
 
 
+def dangling_volumes(cluster: Cluster, worker: str) -> set[str]:
+    """Returns the volumes that `docker volume rm` would delete."""
+    listed = json.loads(cluster.docker(worker, "/volumes?filters=" + quote(json.dumps({"dangling": ["true"]}))))
+    return {volume["Name"] for volume in listed["Volumes"] or []}
+
+
 def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str = "db", tasks: int = 1, end_of_docker: str = "") -> None:
     cluster.goatctl(*backup(directory, "--stop", "--detach"))
     wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == f"{name}.1 to stop")
@@ -365,6 +371,7 @@ def prune_during_backup(cluster: Cluster, directory: Path, home: str, name: str 
         cluster.docker(home, "/containers/prune", "-X", "POST")
         cluster.docker(home, "/networks/prune", "-X", "POST")
         cluster.docker(home, "/v1.41/volumes/prune", "-X", "POST")
+        assert not {"data", "media", "uploads"} & dangling_volumes(cluster, home)
         cluster.docker(home, "/images/prune?filters=" + quote(json.dumps({"dangling": ["false"]})), "-X", "POST")
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
     wait_until("only the tasks run", lambda: len(json.loads(cluster.docker(home, "/containers/json"))) == tasks)
@@ -562,9 +569,9 @@ def test_docker_refuses_to_remove_the_files_that_an_import_has_collected(cluster
         (directory / "new" / name).write_text("pixels")
     with cluster.in_background("volume", "import", "data", directory / "new", "--force", "--monitor", "0", log=directory / "log") as importing:
         wait_until("the task is asked to stop", lambda: any(it["waits_for"] == "db.1 to stop" for it in cluster.active_transfers()))
-        dangling = cluster.docker(home, "/volumes?filters=" + quote(json.dumps({"dangling": ["true"]})))
+        dangling = dangling_volumes(cluster, home)
         (cluster.files("data") / "may-end").touch()
         assert importing.wait(TIMEOUT_SECONDS) == 0
-    assert "goat-staging" not in dangling
+    assert not [name for name in dangling if name.startswith("goat-staging")]
     assert (cluster.files("data") / "picture").read_text() == "pixels"
     wait_until("the staging volume is gone", lambda: "goat-staging" not in cluster.docker(home, "/volumes"))

@@ -5,7 +5,7 @@
 //!
 //! | pin | for each | image |
 //! | --- | --- | --- |
-//! | of a volume | volume of the transfer, and other volume of its tasks that a prune would take | an empty one |
+//! | of a volume | volume of the transfer, and other volume of its tasks in Docker's directory | an empty one |
 //! | of a volume | staging volume, which `docker volume rm` of all dangling volumes would take | an empty one |
 //! | of an image | image of those tasks, with a network that a user has made for them | that image |
 
@@ -82,7 +82,7 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
         names.extend(mounted.filter(|name| *name != volume && !labels::is_anonymous(task.labels.as_ref(), name)));
     }
     for other in names {
-        if volume_records::inspect(runtime, other).await?.is_some_and(|found| is_prunable(&found)) {
+        if volume_records::inspect(runtime, other).await?.is_some_and(|found| !is_on_device(&found)) {
             add_volume(runtime, other, transfer).await?;
         }
     }
@@ -102,15 +102,15 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
     Ok(())
 }
 
-/// Docker's prunes leave a local volume with any option alone.
-fn is_prunable(volume: &Volume) -> bool {
-    volume.driver == "local" && volume.options.is_empty()
+/// The files of such a volume are not in Docker's directory, and its prunes leave them alone.
+fn is_on_device(volume: &Volume) -> bool {
+    volume.driver != "local" || volume.options.contains_key("device")
 }
 
 /// A pin that starts with its machine could mount such a volume before its disk is there. Docker would give that mount to tasks.
 async fn has_device(runtime: &DockerRuntime, volume: &str) -> Result<bool, Error> {
     let found = volume_records::inspect(runtime, volume).await?;
-    Ok(found.is_some_and(|found| found.driver != "local" || found.options.contains_key("device")))
+    Ok(found.is_some_and(|found| is_on_device(&found)))
 }
 
 fn is_for(pin: &ContainerSummary, volume: &str, transfer: TransferId) -> bool {
