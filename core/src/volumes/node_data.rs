@@ -130,12 +130,13 @@ fn describe(state: &State, row: &Volume) -> Option<String> {
     }
     let specs = || state.services().map(|service| &*service.spec);
     let needs_it = |spec: &&ServiceSpec| volume::lasting_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
-    let mounts_it = |spec: &ServiceSpec| volume::local_mounts(spec).any(|mount| may_be_named(mount, spec, &row.name));
+    let mounts_it =
+        |service: &Service| volume::local_mounts(&service.spec).any(|it| stands_for(state, service, it, &row.name));
     if let Some(spec) = specs().find(needs_it) {
         return Some(format!("{} (service {})", row.name, spec.name));
     }
-    // The services that mount the volume accept its loss.
-    if specs().any(mounts_it) {
+    // The services that mount the volume accept its loss. A name that only looks like one of theirs is not theirs to give up.
+    if state.services().any(mounts_it) {
         return None;
     }
     // No service says what the volume is worth, so it counts as data.

@@ -248,6 +248,16 @@ fn a_drain_and_a_removal_name_the_data_at_stake() {
 }
 
 #[test]
+fn the_cache_of_each_node_gives_up_no_volume_with_a_similar_name() {
+    for source in ["{{.Node.ID}}_data", "{{.Node.Hostname}}_data"] {
+        let (mut leader, node) = running(mounting(source, 1));
+        report(&mut leader, node, "shop_data", Some(node));
+        let loss = node_data::of_removal(&leader.state, leader.state.node(node).expect("it is there")).loss;
+        assert!(loss.as_ref().is_some_and(|text| text.ends_with("the volume shop_data")), "{source}: {loss:?}");
+    }
+}
+
+#[test]
 fn a_container_of_the_former_identity_is_stopped_for_its_volume() {
     let (mut leader, node) = running(ServiceSpec { on_disconnect: Some(OnDisconnect::Keep), ..mounting("pg", 1) });
     let container =
