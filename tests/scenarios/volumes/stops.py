@@ -575,3 +575,13 @@ def test_docker_refuses_to_remove_the_files_that_an_import_has_collected(cluster
     assert not [name for name in dangling if name.startswith("goat-staging")]
     assert (cluster.files("data") / "picture").read_text() == "pixels"
     wait_until("the staging volume is gone", lambda: "goat-staging" not in cluster.docker(home, "/volumes"))
+
+
+def test_the_pin_of_an_image_has_the_name_that_its_task_needs(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", LINGERING, "--mount", "data:/data", "--stop-grace", "2m")
+    cluster.goatctl(*backup(directory, "--stop", "--detach"))
+    wait_until("the task is asked to stop", lambda: transfer(cluster, "waits_for") == "db.1 to stop")
+    running = json.loads(cluster.docker(cluster.node_of("data"), "/containers/json"))
+    (cluster.files("data") / "may-end").touch()
+    wait_until("the backup has ended", lambda: not cluster.active_transfers())
+    assert [it["Image"] for it in running if it["Names"][0].startswith("/goat-image-pin")] == [SHELL]

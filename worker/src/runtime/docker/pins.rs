@@ -90,7 +90,8 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
     let mut needs = BTreeSet::new();
     for task in &tasks {
         let network = local_networks::of_container(runtime, task).await?;
-        needs.extend(task.image_id.clone().map(|image| (image, network)));
+        // A prune leaves an image the name by which a container has it. Docker lists the id if that name has moved.
+        needs.extend(task.image.clone().map(|image| (image, network)));
     }
     for (number, (image, network)) in needs.into_iter().enumerate() {
         let mut body = body(image, mounted, labels(runtime, transfer, Some(volume), true));
