@@ -137,7 +137,8 @@ pub(super) async fn check_has_no_unrecorded_copy(
     ))
     .with_hint(format!(
         "save it with `goatctl volume export {name} {name}-{first}.tar --node {first}`, delete it with `docker volume rm {name}` on \
-         that machine, and repeat this command; `goatctl node pause {first}` keeps the task away instead"
+         that machine, and repeat this command; `goatctl node pause {first}` keeps the task away instead, and all \
+         other new tasks until `goatctl node activate {first}`"
     )))
 }
 
