@@ -18,6 +18,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Version;
 use super::backup::{BackupMethod, BackupSettings, BackupStore, VolumeBackups};
 use super::id::{LifeId, NodeId, TaskId, TransferId};
 use super::volume::MAX_PER_SERVICE;
@@ -257,6 +258,13 @@ pub enum TransferChange {
         id: TransferId,
         phase: TransferPhase,
         progress: TransferProgress,
+    },
+    /// Completes the preparation, unless a task with the volumes has been assigned since the leader's checks, at `checked_at`.
+    /// That may be a job, which the transfer must wait for.
+    Proceed {
+        id: TransferId,
+        progress: TransferProgress,
+        checked_at: Version,
     },
     Fail {
         id: TransferId,

@@ -123,7 +123,7 @@ impl Versioned for Transfer {
 impl Versioned for TransferChange {
     fn format(&self) -> u8 {
         match self {
-            Self::Start { is_confirmed: true, .. } => LIVES_FORMAT,
+            Self::Start { is_confirmed: true, .. } | Self::Proceed { .. } => LIVES_FORMAT,
             Self::Start { work, .. } => work.format(),
             Self::Report { progress, .. } | Self::Complete { progress, .. } if progress.has_results() => LIVES_FORMAT,
             Self::SetBackups { settings: Some(settings), .. } => settings.format(),

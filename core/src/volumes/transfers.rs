@@ -365,7 +365,14 @@ pub fn plan_report_at(state: &State, node: NodeId, report: &TransferReport, now_
     {
         return plan_report(state, node, &TransferReport { result: None, ..report.clone() });
     }
-    Some(change)
+    Some(match change {
+        TransferChange::Complete { id, phase: TransferPhase::Preparing, progress }
+            if state.format() >= LIVES_FORMAT =>
+        {
+            TransferChange::Proceed { id, progress, checked_at: state.newest_version() }
+        }
+        other => other,
+    })
 }
 
 /// Returns the change that follows from a node's report; `None` if it has no news, or must wait.

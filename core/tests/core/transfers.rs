@@ -17,7 +17,9 @@ use goat_core::model::{
 use goat_core::orchestrator::Policy;
 use goat_core::state::command::Action;
 use goat_core::volumes::targets::{plan_move, restore_target};
-use goat_core::volumes::transfers::{MoveRequest, NODE_WAIT_MS, TransferReport, plan_report, plan_timed};
+use goat_core::volumes::transfers::{
+    MoveRequest, NODE_WAIT_MS, TransferReport, plan_report, plan_report_at, plan_timed,
+};
 
 use crate::support::{Leader, Registration, on_node, restarting, roomy};
 use crate::volumes::mounting;
@@ -241,6 +243,25 @@ fn a_move_waits_for_the_end_of_a_job() {
     assert_eq!(phase(&leader), TransferPhase::Preparing);
     leader.report(leader.newest(DB, 1).id, TaskState::Complete);
     advance_to(&mut leader, TransferPhase::Done);
+}
+
+#[test]
+fn a_move_waits_for_a_job_that_starts_after_the_leader_has_decided_to_go_on() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    let phase_of_report = TransferPhase::Preparing;
+    let prepared =
+        TransferReport { id: TRANSFER, phase: phase_of_report, progress: Default::default(), result: Some(Ok(())) };
+    let decide = |leader: &Leader| plan_report_at(&leader.state, TARGET, &prepared, leader.now_ms + 60_000);
+    let early = decide(&leader).expect("nothing is in the way");
+    let job = ServiceSpec { name: "job".into(), job: Some(Job::default()), ..mounting("data", 1) };
+    let job = leader.start(2, restarting(RestartCondition::No, job));
+
+    leader.done(Action::ChangeTransfers(early));
+    assert_eq!((phase(&leader), decide(&leader)), (TransferPhase::Preparing, None));
+    leader.report(leader.newest(job, 1).id, TaskState::Complete);
+    leader.done(Action::ChangeTransfers(decide(&leader).expect("the job has ended")));
+    assert_eq!(phase(&leader), TransferPhase::Stopping);
 }
 
 #[test]

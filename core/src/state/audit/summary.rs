@@ -161,6 +161,7 @@ fn of_transfers(state: &State, change: &TransferChange) -> AuditRecord {
         TransferChange::StartScheduled { .. }
         | TransferChange::Report { .. }
         | TransferChange::Complete { .. }
+        | TransferChange::Proceed { .. }
         | TransferChange::Fail { .. } => unrequested(),
     }
 }

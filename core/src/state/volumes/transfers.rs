@@ -66,6 +66,12 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
                 complete_phase(apply, Transfer { progress: progress.clone(), ..row });
             }
         }
+        TransferChange::Proceed { id, progress, checked_at } => {
+            let row = in_phase(id, TransferPhase::Preparing);
+            if let Some(row) = row.filter(|row| !has_task_since(apply.state, row, *checked_at)) {
+                complete_phase(apply, Transfer { progress: progress.clone(), ..row });
+            }
+        }
         TransferChange::Fail { id, phase, error } => {
             if let Some(row) = in_phase(id, *phase) {
                 fail(apply, row, error.clone());
@@ -73,6 +79,12 @@ pub(in crate::state) fn change_transfers(apply: &mut Apply<'_>, change: &Transfe
         }
     }
     Ok(Answer::Nothing)
+}
+
+/// Whether a task that the transfer could disturb has been assigned after this version.
+fn has_task_since(state: &State, row: &Transfer, version: Version) -> bool {
+    let mut tasks = state.tasks_stopped_by(row).into_iter().chain(state.tasks_mounting(&row.volumes));
+    tasks.any(|task| task.fencing_token > version)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

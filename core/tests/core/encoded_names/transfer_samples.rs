@@ -4,7 +4,7 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::notice::{Alert, NoticeKind, WebhookChange};
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{ImageInfo, Inventory, LifeId};
+use goat_core::model::{ImageInfo, Inventory, LifeId, Version};
 use goat_core::state::command::Action;
 
 use super::samples::text;
@@ -67,6 +67,11 @@ pub fn life_actions() -> Vec<Action> {
     vec![
         Action::ChangeTransfers(start),
         Action::ChangeTransfers(TransferChange::Complete { id: TRANSFER, phase: TransferPhase::Finishing, progress }),
+        Action::ChangeTransfers(TransferChange::Proceed {
+            id: TRANSFER,
+            progress: TransferProgress::default(),
+            checked_at: Version(3),
+        }),
         Action::ReportVolumes { node: TARGET, found },
         Action::UpdateInventory { node: TARGET, inventory: Inventory { images, ..Inventory::default() } },
         with_load,

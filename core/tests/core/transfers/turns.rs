@@ -72,10 +72,7 @@ fn a_dump_waits_for_the_task_that_a_transfer_has_restarted() {
 fn second_begins_after(leader: &Leader, ms: u64) -> bool {
     let phase = TransferPhase::Preparing;
     let prepared = TransferReport { id: SECOND, phase, progress: Default::default(), result: Some(Ok(())) };
-    matches!(
-        plan_report_at(&leader.state, SOURCE, &prepared, leader.now_ms + ms),
-        Some(TransferChange::Complete { .. })
-    )
+    matches!(plan_report_at(&leader.state, SOURCE, &prepared, leader.now_ms + ms), Some(TransferChange::Proceed { .. }))
 }
 
 #[test]
