@@ -70,6 +70,7 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     }
     data::observe(world, action, &outcome, &changes);
     backups::observe(world, &changes);
+    backups::observe_jobs(world, &changes);
     count_changes(world, action, &outcome, &changes);
     fencing::follow(world, &changes);
     fencing::follow_restore(world, action, &outcome);

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::Retention;
 use goat_core::model::{Availability, Cause, LifeId, NodeState, Task, TaskId, TaskState, TransferId};
 use goat_core::state::change::ChangeSet;
@@ -81,6 +82,18 @@ pub(crate) fn apply_retention(world: &mut World, volume: &str, id: &str, retenti
     world.coverage.add("small backups", u64::from(catalogue.larger_before(new).is_some()));
     if let Some(lost) = lost {
         world.fail(format!("the backup {id} of {volume} has displaced {lost}, the newest one of its data"));
+    }
+}
+
+/// Checks that a transfer lets each job finish.
+pub(super) fn observe_jobs(world: &mut World, changes: &ChangeSet) {
+    let state = &world.checker.committed_state;
+    let stopped = changes.tasks.iter().filter_map(|change| state.task(change.task));
+    let mut interrupted = stopped.filter(|task| {
+        task.stop_cause == Some(Cause::Transfer) && state.spec_of(task).is_some_and(|spec| spec.job.is_some())
+    });
+    if let Some(task) = interrupted.next().map(|task| task.id).filter(|_| state.format() >= LIVES_FORMAT) {
+        world.fail(format!("a transfer has stopped {task}, which belongs to a job"));
     }
 }
 
