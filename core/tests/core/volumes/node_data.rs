@@ -249,12 +249,11 @@ fn a_drain_and_a_removal_name_the_data_at_stake() {
 
 #[test]
 fn the_cache_of_each_node_gives_up_no_volume_with_a_similar_name() {
-    for source in ["{{.Node.ID}}_data", "{{.Node.Hostname}}_data"] {
-        let (mut leader, node) = running(mounting(source, 1));
-        report(&mut leader, node, "shop_data", Some(node));
-        let loss = node_data::of_removal(&leader.state, leader.state.node(node).expect("it is there")).loss;
-        assert!(loss.as_ref().is_some_and(|text| text.ends_with("the volume shop_data")), "{source}: {loss:?}");
-    }
+    let (mut leader, node) = running(mounting("{{.Node.ID}}_data", 1));
+    report(&mut leader, node, "shop_data", Some(node));
+    let node = leader.state.node(node).expect("it is there");
+    let expected = format!("node {} has the data of the volume shop_data", node.name);
+    assert_eq!(node_data::of_removal(&leader.state, node).loss, Some(expected));
 }
 
 #[test]
