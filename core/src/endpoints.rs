@@ -150,7 +150,7 @@ fn endpoint(state: &State, network: &Network, id: TaskId) -> Option<Endpoint> {
         task: id,
         service: spec.name.clone(),
         slot: task.slot,
-        is_ready: task.is_ready(),
+        is_ready: state.takes_connections(task),
         forwards_names: spec.container.dns.is_empty() && networks.any(|network| !network.is_internal),
         ports: if network.is_ingress() { spec.routing.ingress_ports.clone() } else { Vec::new() },
         is_traffic_local: network.is_ingress() && spec.routing.is_traffic_local,

@@ -352,6 +352,12 @@ impl Transfer {
         }
     }
 
+    /// Whether the tasks that write the volume are frozen now.
+    pub fn pauses_tasks(&self) -> bool {
+        let pauses = matches!(&self.work, TransferWork::Backup(settings) if settings.method == BackupMethod::Pause);
+        pauses && self.phase == TransferPhase::Copying
+    }
+
     /// Returns the life that an import or a failed load begins. Nothing shows that their data is that of the backups.
     pub fn new_life(&self) -> LifeId {
         LifeId::beginning_with(self.id.bits(), &self.volumes[0])

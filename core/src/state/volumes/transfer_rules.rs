@@ -68,6 +68,20 @@ impl State {
         paused.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u32
     }
 
+    /// Whether a task may get new connections. One that a backup has paused gets them only if no other can answer: they then wait.
+    pub fn takes_connections(&self, task: &Task) -> bool {
+        let can_answer = |other: &Task| {
+            let is_connected = other.node.and_then(|id| self.node(id)).is_some_and(|it| it.state == NodeState::Ready);
+            other.is_ready() && is_connected && !self.is_paused(other)
+        };
+        task.is_ready() && !(self.is_paused(task) && self.tasks_of_service(task.service).any(can_answer))
+    }
+
+    fn is_paused(&self, task: &Task) -> bool {
+        self.active_transfers()
+            .any(|row| row.pauses_tasks() && task.node == Some(row.node) && writes(self, task, &row.volumes[0]))
+    }
+
     /// Whether a task would create a volume next to one that is on its way to another node.
     fn waits_for_home(&self, task: &Task, row: &Transfer) -> bool {
         let Some(spec) = self.spec_of(task) else { return false };

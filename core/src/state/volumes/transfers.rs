@@ -391,6 +391,9 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         let followers = apply.state.namespace_companions(&row.volumes, false);
         companions.union(&followers).for_each(|id| apply.changes.add_service(*id));
     }
+    if before.pauses_tasks() {
+        announce_paused_tasks(apply, &before);
+    }
     if was_loading {
         apply.state.services_delayed_by(&row).into_iter().for_each(|id| apply.changes.add_service(id));
     }
@@ -459,6 +462,14 @@ pub(in crate::state) fn follow_command(apply: &mut Apply<'_>) {
             continue_stopping(apply, row);
         }
     }
+    let pauses: Vec<Transfer> = apply.state.active_transfers().filter(|row| row.pauses_tasks()).cloned().collect();
+    pauses.iter().for_each(|row| announce_paused_tasks(apply, row));
+}
+
+/// Whether these [take connections](State::takes_connections) depends on the backup, on the other replicas, and on their nodes.
+fn announce_paused_tasks(apply: &mut Apply<'_>, row: &Transfer) {
+    let paused = apply.state.tasks_mounting(&row.volumes).filter(|task| task.node == Some(row.node));
+    apply.changes.addresses.extend(paused.flat_map(|task| &task.addresses));
 }
 
 fn continue_stopping(apply: &mut Apply<'_>, mut row: Transfer) {

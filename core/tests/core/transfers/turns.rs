@@ -210,6 +210,20 @@ fn an_update_stops_no_replica_while_a_backup_pauses_the_other() {
 }
 
 #[test]
+fn a_paused_replica_gets_connections_only_if_no_other_one_can_answer() {
+    let mut leader = with_two_replicas();
+    let replicas = [1, 2].map(|slot| leader.newest(DB, slot).id);
+    let taking =
+        |leader: &Leader| replicas.map(|id| leader.state.task(id).is_some_and(|it| leader.state.takes_connections(it)));
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Pause, "/srv/a");
+    assert_eq!(taking(&leader), [true, true]);
+    advance_to(&mut leader, TransferPhase::Copying);
+    assert_eq!(taking(&leader), [false, true]);
+    leader.report(replicas[1], TaskState::Failed);
+    assert_eq!(taking(&leader), [true, false]);
+}
+
+#[test]
 fn the_backups_of_two_replicas_leave_one_of_them_running() {
     let mut leader = with_two_replicas();
     start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
