@@ -86,6 +86,9 @@ pub struct Volume {
     /// Whether a task has used this copy, and the managers know of none, as after a recovery from an earlier snapshot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has_unknown_user: bool,
+    /// The stack of the first task that has needed the volume; empty if none is known. It outlives the stack's services.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stack: String,
 }
 
 /// A volume or a path that a worker has found on its machine.
@@ -170,6 +173,7 @@ impl Volume {
             last_use: Version(0),
             is_marked: false,
             has_unknown_user: false,
+            stack: String::new(),
         }
     }
 

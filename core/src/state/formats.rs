@@ -201,7 +201,7 @@ fn exceeds_first_format(spec: &ServiceSpec) -> bool {
 impl Versioned for Volume {
     fn format(&self) -> u8 {
         let names_use = self.is_untied || self.is_only_read || self.last_use.0 > 0 || self.has_unknown_user;
-        if self.life.is_some() || self.is_diverged || names_use || self.is_marked {
+        if self.life.is_some() || self.is_diverged || names_use || self.is_marked || !self.stack.is_empty() {
             return LIVES_FORMAT;
         }
         let is_path = volume::split_path_record(&self.name).is_some();

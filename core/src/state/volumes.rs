@@ -357,7 +357,10 @@ pub(super) fn record(state: &mut State, rows: &mut Vec<RowChange>, task: &Task, 
                 ..Volume::confirmed(name.clone(), node.id, node.name.clone(), state.clock_ms())
             },
         };
-        let row = with_life_after_return(state, task, row);
+        let mut row = with_life_after_return(state, task, row);
+        if row.stack.is_empty() && !is_reader && state.format() >= LIVES_FORMAT {
+            row.stack = state.spec_of(task).and_then(|spec| spec.stack()).unwrap_or_default().to_owned();
+        }
         put(state, rows, row);
         if is_chosen && writes(state, task, &name) {
             set_aside_copies_of_readers(state, rows, &name);

@@ -193,3 +193,16 @@ fn values_of_variables_are_visible_only_within_the_own_stacks() {
         ["hunter2", "hunter2", HIDDEN, HIDDEN]
     );
 }
+
+#[test]
+fn the_volume_of_a_removed_stack_does_not_fall_to_one_with_a_shorter_name() {
+    let mut leader = team();
+    let mounts = vec![Mount { source: "shop_eu_data".into(), target: "/data".into(), ..Mount::default() }];
+    let id = leader.start(3, ServiceSpec { mounts, ..of_stack("shop-eu", "db") });
+    leader.done(Action::RemoveService { id });
+    (0..3).for_each(|_| leader.run_workers_after(10_000));
+    assert!(leader.state.service(id).is_none());
+    let denied = leader.state.authorize_volume(&deployer("shop"), "shop_eu_data");
+    assert_eq!(denied, Err("the volume shop_eu_data belongs to the stack shop-eu".into()));
+    assert_eq!(leader.state.authorize_volume(&deployer("shop-eu"), "shop_eu_data"), Ok(()));
+}

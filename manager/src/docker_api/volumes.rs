@@ -87,6 +87,7 @@ mod tests {
             is_only_read: false,
             is_marked: false,
             has_unknown_user: false,
+            stack: String::new(),
             last_use: Default::default(),
         };
         let described = describe(&row);

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | service | by its stack label |
 //! | secret, config, network | by its stack label; without one by its name, unless only other stacks use it |
-//! | volume | by its name `STACK_...`, unless another stack mounts it |
+//! | volume | by its name `STACK_...`, unless another stack mounts it, or has left it under its own longer name |
 //! | pushed image | if a deployer of the stack pushed it, it has a tag with the stack's name, or the stack has it in a revision |
 //!
 //! A name is `STACK` with `-`, `_` or `.` and any rest. If it fits several known stacks, it is that of the longest one.
@@ -149,6 +149,13 @@ impl<'a> Scope<'a> {
 
     pub fn check_volume(&self, source: &str) -> Result<(), Denial> {
         self.check_name("volume", source, "_")?;
+        // After `stack rm`, only the row tells that `shop_eu_data` is not a volume of `shop`.
+        let fits = |stack: &str| separator(source, stack).is_some();
+        let own_length = self.grant.stacks.iter().filter(|stack| fits(stack)).map(String::len).max();
+        let mut stacks = self.state.volumes().copies(source.to_owned()).map(|copy| copy.stack.as_str());
+        if let Some(stack) = stacks.find(|stack| fits(stack) && Some(stack.len()) > own_length) {
+            return Err(foreign("volume", source, Some(stack)));
+        }
         // A source that begins with a placeholder is named after its own service, task or node.
         let is_foreign =
             |(spec, mount): &(&ServiceSpec, &Mount)| !self.has_spec(spec) && !mount.source.starts_with("{{");

@@ -304,6 +304,7 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     let in_place = used.iter().find(|row| row.node == node).cloned();
     let is_diverged = has_other_data && apply.state.format() >= LIVES_FORMAT;
     let has_unknown_user = !has_other_data && used.iter().any(|row| row.has_unknown_user);
+    let stack = used.first().map(|row| row.stack.clone()).unwrap_or_default();
     for row in used {
         if in_place.as_ref().is_none_or(|filled| {
             replaces_lost_copy(apply.state, filled, &row) || replaces_idle_copy(apply.state, filled, &row)
@@ -317,7 +318,7 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     // A transfer marks each volume that it fills, also one that a person has created.
     let is_marked = apply.state.volumes.get(name, node).is_some_and(|copy| copy.is_marked);
     let new = Volume::confirmed(name.to_owned(), node, node_name, created_at_ms);
-    volumes::put(apply.state, apply.rows, Volume { life, last_use, is_marked, has_unknown_user, ..new });
+    volumes::put(apply.state, apply.rows, Volume { life, last_use, is_marked, has_unknown_user, stack, ..new });
 }
 
 /// Whether a copy that was filled in place stands for one whose node does not respond. A global service may have created it empty.
