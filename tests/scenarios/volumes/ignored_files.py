@@ -150,3 +150,15 @@ def test_a_changed_file_of_an_ignored_directory_stays_out_while_git_fails(projec
     (project.directory.parent / ".git/config").write_text("[damaged")
     expect(project.refusal(), "data/rows may be a file of a local run")
     assert project.inside("db", "cat /data/rows") == "first"
+
+
+def test_the_rewritten_log_of_a_local_redis_stays_out_of_the_volume(project: Project) -> None:
+    manifest = "appendonlydir/appendonly.aof.manifest"
+    project.define(db=service("./data:/data"))
+    project.write(f"data/{manifest}", "first parts")
+    project.apply()
+    project.write("data/README", "other files may change")
+    project.apply()
+    project.write(f"data/{manifest}", "later parts")
+    expect(project.refusal(), "belongs to the log of a local Redis", "let git ignore data")
+    assert project.inside("db", f"cat /data/{manifest}") == "first parts"

@@ -25,6 +25,8 @@ use crate::rows::spec_of;
 
 /// Files of a directory that a real run names. A dry run names all.
 pub(super) const MAX_SHOWN: usize = 20;
+/// The ending of the file in which Redis and Valkey list the parts of their append-only log.
+const REDIS_MANIFEST: &str = ".aof.manifest";
 
 /// The parts of a volume's list that matter here. The worker owns its format.
 #[derive(Debug, Default, Deserialize)]
@@ -355,6 +357,26 @@ fn warn_about_unseen_merge(stack: &Stack, current: &[CurrentService], directory:
     }
 }
 
+/// Refuses another manifest of Redis for a volume with data. It names other parts than those with the server's keys, and conflicts
+/// with none of them. Without the volume's list, it may be the same one.
+fn check_redis_log(directory: &SentDirectory, before: Option<&List>) -> Result<(), Failure> {
+    let mut changed =
+        directory.files.iter().filter(|(path, file)| !before.is_some_and(|it| it.has_content(path, file)));
+    let Some((path, _)) = changed.find(|(path, _)| path.to_string_lossy().ends_with(REDIS_MANIFEST)) else {
+        return Ok(());
+    };
+    let SentDirectory { path: source, volume, .. } = directory;
+    let manifest = format!("{source}/{} belongs to the log of a local Redis", path.display());
+    if before.is_none() {
+        print_stderr(&format!(
+            "warning: {manifest}; if it has changed, the server starts without the keys in {volume}"
+        ));
+        return Ok(());
+    }
+    Err(Failure::failed(format!("{manifest}, and would hide the keys in the volume {volume}"))
+        .with_hint(format!("let git ignore {source}, or move the local files out of it")))
+}
+
 /// Does [`report_start`] for the services that an `apply` has scaled up from 0. An earlier one may have sent their files.
 pub(super) async fn report_first_starts(client: &Client, planned: &[PlannedService], before: &[CurrentService]) {
     for spec in planned.iter().filter_map(PlannedService::new_spec).filter(|spec| has_tasks(spec)) {
@@ -430,6 +452,9 @@ impl SentFiles {
                     directory.volume
                 );
                 return Err(Failure::failed(message).with_hint(doubt.clone()));
+            }
+            if changes_live_files {
+                check_redis_log(directory, before.as_ref())?;
             }
             if changes_live_files && before.is_none() {
                 warn_about_unseen_merge(stack, current, directory);
