@@ -23,7 +23,7 @@ use score::TaskCounts;
 use shortlist::Shortlist;
 
 pub use crate::model::id::mix;
-pub use companions::awaited as awaited_step;
+pub use companions::{awaited as awaited_step, has_new_volume};
 pub use filter::{FilterCount, MAX_REASON_BYTES, NO_NODE_FITS, describe, describe_reasons};
 pub use pending::pending_by_reason;
 

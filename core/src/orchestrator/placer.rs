@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::restart::FailureClass;
+use crate::codec::LIVES_FORMAT;
 use crate::model::{Cause, NodeId, ServiceId, Task, TaskState};
-use crate::scheduler::{PlacementGroup, RecentFailures, Scheduler, describe_reasons, placement_group};
+use crate::scheduler::{PlacementGroup, RecentFailures, Scheduler, describe_reasons, has_new_volume, placement_group};
 use crate::state::State;
 use crate::state::command::Step;
 
 /// Number of nodes that can be searched at the cost of evaluating one slot.
 const NODES_PER_EVALUATION: usize = 40;
+const SUCCESSOR_STARTS: &str = "its volume starts empty, so the task of the new revision starts instead";
 
 /// Returns the step that assigns a pending task or records why it is unplaceable; `None` if that reason is already
 /// recorded.
@@ -66,6 +68,9 @@ impl<'a> Placer<'a> {
         if self.state.pending_restore().is_some() {
             return Some(Err(RESTORE_PENDING));
         }
+        if leaves_empty_start_to_successor(self.state, task) {
+            return Some(Err(SUCCESSOR_STARTS));
+        }
         let key = placement_group(self.state, task);
         if let Some(transfer) = self.state.transfer_holding(task) {
             self.refusals.insert(key, format!("waiting for {}", transfer.title()));
@@ -84,6 +89,16 @@ impl<'a> Placer<'a> {
         }
         self.refusals.get(&key).map(|text| Err(text.as_str()))
     }
+}
+
+/// Whether an update would stop the task just as it initializes a new volume. A database does not start with what is left then.
+fn leaves_empty_start_to_successor(state: &State, task: &Task) -> bool {
+    let is_replaced = state
+        .successor_of(task)
+        .is_some_and(|next| next.spec_version != task.spec_version && next.is_wanted() && !next.state.is_terminal());
+    is_replaced
+        && state.format() >= LIVES_FORMAT
+        && state.spec_of(task).is_some_and(|spec| has_new_volume(state, task, spec))
 }
 
 /// Attempts after which a slot is tried on any node.

@@ -25,7 +25,7 @@ pub fn awaited<'a>(state: &State, task: &Task, spec: &'a ServiceSpec) -> Option<
 }
 
 /// Whether a task would get a volume that did not exist before the last revision, so that no earlier step has prepared it.
-fn has_new_volume(state: &State, task: &Task, spec: &ServiceSpec) -> bool {
+pub fn has_new_volume(state: &State, task: &Task, spec: &ServiceSpec) -> bool {
     let Some(revision) = state.revisions(task.service).last() else { return false };
     volume::binding_mounts(spec).any(|mount| {
         let mut copies = state.volumes().copies(volume::name_of(mount, spec, task, None));

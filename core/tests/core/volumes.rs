@@ -164,6 +164,22 @@ fn a_task_moves_if_its_data_is_elsewhere_or_dispensable() {
 }
 
 #[test]
+fn an_update_stops_no_task_that_has_just_got_an_empty_volume() {
+    let mut leader = Leader::running(3, mounting("data", 1));
+    let node = lose_node(&mut leader);
+    leader.done(Action::RemoveNode { node });
+    leader.run_workers();
+    let waiting = leader.newest(DB, 1).id;
+    leader.update(DB, |spec| spec.image = "db:2".into());
+    leader.run_workers();
+
+    leader.done(Action::RemoveVolume { name: "data".into(), node });
+    (0..3).for_each(|_| leader.run_workers_after(10_000));
+    assert_eq!(leader.state.task(waiting).and_then(|task| task.node), None);
+    assert_eq!((leader.state.current_update(DB), leader.state.running(DB)), (None, 1));
+}
+
+#[test]
 fn only_a_user_gives_up_the_data_of_a_lost_node() {
     let mut leader = Leader::running(3, mounting("data", 1));
     let remove = Action::RemoveVolume { name: "data".into(), node: leader.newest(DB, 1).node.expect("placed") };
