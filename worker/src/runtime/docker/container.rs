@@ -99,7 +99,7 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
     let files = files::dir_of(request.node_id, request.meta.task);
     let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable && !request.is_seed(file));
-    let files = mounted.map(|(at, file)| options::file_mount(&files.join(at.to_string()), &file.target));
+    let files = mounted.map(|(at, file)| options::runnable_file_mount(&files.join(at.to_string()), &file.target));
     let mounts = spec
         .mounts
         .iter()

@@ -168,6 +168,12 @@ pub(super) fn file_mount(path: &Path, target: &str) -> Mount {
     }
 }
 
+/// Like [`file_mount`], for what may be a script. From Docker 25 on, a recursive read-only mount keeps the `noexec` of `/dev/shm`.
+pub(super) fn runnable_file_mount(path: &Path, target: &str) -> Mount {
+    let options = MountBindOptions { read_only_non_recursive: Some(true), ..MountBindOptions::default() };
+    Mount { bind_options: Some(options), ..file_mount(path, target) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
