@@ -13,6 +13,17 @@ const ALL: std::ops::RangeInclusive<Ipv4Addr> = Ipv4Addr::UNSPECIFIED..=Ipv4Addr
 /// The network and the node of each slice, by gateway.
 type Slices<'a> = BTreeMap<Ipv4Addr, (&'a Network, NodeId)>;
 
+fn serves(task: &Task) -> bool {
+    (task.state, task.desired) == (TaskState::Running, Desired::Running) && !task.fenced
+}
+
+/// Whether a backup may have frozen the task, and another replica can take its connections.
+fn may_be_spared(state: &State, task: &Task) -> bool {
+    let mut pauses = state.active_transfers().filter(|row| row.pauses_tasks() && task.node == Some(row.node));
+    pauses.any(|row| state.tasks_mounting(&row.volumes).any(|paused| paused.id == task.id))
+        && state.tasks_of_service(task.service).any(|other| other.id != task.id && serves(other))
+}
+
 pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
     let mut wrong = |address, problem| found.push(Violation::Address { address, problem });
     let slices = check_rows(state, &mut wrong);
@@ -28,10 +39,11 @@ pub(super) fn check(state: &State, found: &mut Vec<Violation>) {
     }
     for (address, entry) in entries_in(state, ALL) {
         let Entry::Endpoint(endpoint) = entry else { continue };
-        let serves = |task: &Task| (task.state, task.desired) == (TaskState::Running, Desired::Running) && !task.fenced;
+        let task = state.task(endpoint.task);
+        let is_spared = !endpoint.is_ready && task.is_some_and(|task| may_be_spared(state, task));
         if holders.get(&address) != Some(&endpoint.task) {
             wrong(address, "is an endpoint of a task that does not hold it");
-        } else if endpoint.is_ready != state.task(endpoint.task).is_some_and(serves) {
+        } else if endpoint.is_ready != task.is_some_and(serves) && !is_spared {
             wrong(address, "is a ready endpoint of a task that does not serve, or the reverse");
         }
     }
