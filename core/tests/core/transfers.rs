@@ -246,6 +246,14 @@ fn a_move_waits_for_the_end_of_a_job() {
 }
 
 #[test]
+fn the_copy_that_a_move_has_created_is_marked_before_its_node_reports_it() {
+    let mut leader = running(mounting("data", 1));
+    start_move(&mut leader);
+    advance_to(&mut leader, TransferPhase::Done);
+    assert_eq!(leader.state.volumes().get("data", TARGET).map(|copy| copy.is_marked), Some(true));
+}
+
+#[test]
 fn a_move_waits_for_a_job_that_starts_after_the_leader_has_decided_to_go_on() {
     let mut leader = running(mounting("data", 1));
     start_move(&mut leader);
