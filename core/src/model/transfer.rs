@@ -346,7 +346,7 @@ impl Transfer {
                 TransferPhase::Preparing,
                 TransferWork::Restore { overwrites, .. } | TransferWork::Import { overwrites },
             ) => !overwrites || self.creates_volume,
-            (TransferPhase::Copying, TransferWork::Backup(settings)) if settings.method == BackupMethod::Pause => true,
+            _ if self.pauses_tasks() => true,
             (TransferPhase::Stopping | TransferPhase::Copying, work) => work.stops_tasks(),
             _ => false,
         }

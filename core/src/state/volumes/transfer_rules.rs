@@ -62,7 +62,7 @@ impl State {
 
     /// Returns the number of a service's slots whose running task a backup has paused.
     pub(crate) fn paused_slots(&self, service: ServiceId) -> u32 {
-        let pauses = self.active_transfers().filter(|row| row.holds_tasks() && !row.work.stops_tasks());
+        let pauses = self.active_transfers().filter(|row| row.pauses_tasks());
         let tasks = pauses.flat_map(|row| self.tasks_mounting(&row.volumes).filter(|task| task.node == Some(row.node)));
         let paused = tasks.filter(|task| task.service == service && task.is_ready());
         paused.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u32
