@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job, Machine};
-use super::{host_names, image_volumes, omissions};
+use super::{host_names, image_volumes, omissions, redis_server};
 use crate::runtime::VolumeUser;
 
 /// Fails if the stop for a move or a backup would lose data.
@@ -14,7 +14,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
     for (volume, users) in [own].into_iter().chain(other_volumes(machine, order, name).await?) {
         let checked = async {
             image_volumes::check_is_not_bypassed(machine, &volume, &users).await?;
-            check_leads_to_no_container(machine, &volume, &users).await
+            check_survives_container(machine, &volume, &users).await
         };
         checked.await.map_err(|error| with_reason(error, name, &volume))?;
     }
@@ -24,7 +24,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
 /// The same for a restore or an import. It only warns of the volume that it replaces, and of empty ones, which may be restored next.
 pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     for (volume, users) in other_volumes(job.machine, order, name).await? {
-        let checked = check_leads_to_no_container(job.machine, &volume, &users).await;
+        let checked = check_survives_container(job.machine, &volume, &users).await;
         checked.map_err(|error| with_reason(error, name, &volume))?;
         image_volumes::warn_of_bypass(job, &volume, &users).await;
     }
@@ -34,9 +34,10 @@ pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrde
     Ok(())
 }
 
-/// Fails if the data of a volume depends on the name or the files of a present container.
-async fn check_leads_to_no_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+/// Fails if the data of a volume depends on the name, the files or the memory of a present container.
+async fn check_survives_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     host_names::check(machine, name, users).await?;
+    redis_server::check_can_save(users).await?;
     omissions::check_links(machine, name, users).await
 }
 

@@ -5,14 +5,13 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
-use crate::runtime::docker::container_processes;
 use crate::transfers::job::{Error, Machine, blocking};
+use crate::transfers::redis_server::Server;
 
-const SERVERS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 /// The parts of a command that bring a dump into the append-only file, in lower case.
 const LOG_REWRITES: [&str; 3] = ["appendonly.aof", "bgrewriteaof", "appendonly yes"];
 
@@ -40,7 +39,7 @@ pub(super) struct FileWatch {
     events: OwnedFd,
     /// A path in `/proc`, which ends with the server.
     dir: PathBuf,
-    /// Whether the server has an append-only file. The next one reads that in place of the dump.
+    /// See [`Server::has_log`].
     has_log: bool,
 }
 
@@ -48,20 +47,8 @@ pub(super) struct FileWatch {
 pub(super) async fn watch(machine: &Machine, name: &str) -> Result<Option<FileWatch>, Error> {
     let users = machine.volumes().users_of(name).await?;
     blocking(move || {
-        let is_server = |pid: i32| {
-            std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| SERVERS.contains(&it.trim()))
-        };
-        let mut server = None;
-        container_processes(Path::new("/proc"), |pid, container| {
-            if server.is_none() && users.iter().any(|user| user.container_id == container) && is_server(pid) {
-                server = Some(pid);
-            }
-        })?;
-        let Some(pid) = server else { return Ok(None) };
-        let mut open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
-        let has_log =
-            open.any(|it| it.path().read_link().is_ok_and(|file| file.extension().is_some_and(|it| it == "aof")));
-        Ok(Some(FileWatch::new(format!("/proc/{pid}/cwd").into(), has_log)?))
+        let Some(server) = Server::all_in(&users)?.into_iter().next() else { return Ok(None) };
+        Ok(Some(FileWatch::new(server.dir(), server.has_log)?))
     })
     .await
 }
