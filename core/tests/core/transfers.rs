@@ -246,11 +246,14 @@ fn a_move_waits_for_the_end_of_a_job() {
 }
 
 #[test]
-fn the_copy_that_a_move_has_created_is_marked_before_its_node_reports_it() {
-    let mut leader = running(mounting("data", 1));
-    start_move(&mut leader);
-    advance_to(&mut leader, TransferPhase::Done);
-    assert_eq!(leader.state.volumes().get("data", TARGET).map(|copy| copy.is_marked), Some(true));
+fn the_copy_that_a_move_has_filled_is_marked_before_its_node_reports_it() {
+    for overwrites in [false, true] {
+        let mut leader = running(mounting("data", 1));
+        let start = plan_move(&leader.state, TRANSFER, &MoveRequest { overwrites, ..request(true) });
+        leader.done(Action::ChangeTransfers(start.expect("it can move")));
+        advance_to(&mut leader, TransferPhase::Done);
+        assert_eq!(leader.state.volumes().get("data", TARGET).map(|copy| copy.is_marked), Some(true), "{overwrites}");
+    }
 }
 
 #[test]

@@ -315,24 +315,18 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
     }
     let node_name = apply.state.node(node).map(|node| node.name.clone()).unwrap_or_default();
     let last_use = if apply.state.format() >= LIVES_FORMAT { apply.version } else { Version(0) };
-    // A transfer marks each volume that it fills, also one that a person has created.
     let is_marked =
-        apply.state.volumes.get(name, node).is_some_and(|copy| copy.is_marked) || has_created(apply.state, name, node);
+        apply.state.volumes.get(name, node).is_some_and(|copy| copy.is_marked) || has_marked(apply.state, name, node);
     let new = Volume::confirmed(name.to_owned(), node, node_name, created_at_ms);
     volumes::put(apply.state, apply.rows, Volume { life, last_use, is_marked, has_unknown_user, stack, ..new });
 }
 
-/// Whether a transfer has created a node's volume, and so has labelled it. The node reports that only after its clean-up.
-fn has_created(state: &State, name: &str, node: NodeId) -> bool {
-    let creates = |row: &Transfer| match row.work {
-        TransferWork::Move { overwrites, .. }
-        | TransferWork::Restore { overwrites, .. }
-        | TransferWork::Import { overwrites } => !overwrites && row.node == node,
-        TransferWork::Backup(_) | TransferWork::Load { .. } => false,
-    };
+/// Whether a transfer has marked a node's volume. It marks each one that it fills, also one that a person has created, but the node
+/// reports that only after its clean-up.
+fn has_marked(state: &State, name: &str, node: NodeId) -> bool {
     state.format() >= LIVES_FORMAT
         && state.node(node).is_some_and(|node| node.has_agent_of(LIVES_FORMAT))
-        && state.transfer_of(name).is_some_and(creates)
+        && state.transfer_of(name).is_some_and(|row| row.node == node)
 }
 
 /// Whether a copy that was filled in place stands for one whose node does not respond. A global service may have created it empty.
