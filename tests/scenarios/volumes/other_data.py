@@ -200,6 +200,7 @@ def test_the_last_copy_is_named_and_not_removed_unasked(cluster: Cluster, projec
     cluster.testcluster("kill", target, "--with-tasks")
     wait_until("status names the copy", lambda: f"the earlier copy on {source}" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "rm", "data", "--node", source), "may be the last one")
+    cluster.goatctl("volume", "prune", "--force")
     assert (cluster.files("data", source) / "db").read_text() == "rows"
     cluster.goatctl("volume", "rm", "data", "--node", source, "--force")
 
