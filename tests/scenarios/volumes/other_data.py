@@ -484,6 +484,13 @@ def test_a_drain_names_the_only_copy_of_a_global_service(cluster: Cluster) -> No
     expect(cluster.attempt("node", "drain", "w1", "--move-volumes").stderr, "only w1 has the volume data of the global service proxy")
 
 
+def test_a_drain_names_the_volume_that_is_named_after_its_node(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data-{{.Node.Hostname}}:/data")
+    (volume,) = wait_until("the volume is recorded", lambda: cluster.read("volume", "ls"))
+    node = volume["node"]
+    expect(cluster.attempt("node", "drain", node, "--move-volumes").stderr, f"only {node} has the volume data-{node} of db")
+
+
 def test_the_hint_of_a_failed_rehearsal_leaves_the_original_alone(cluster: Cluster, project: Project, directory: Path) -> None:
     project.write({"db": service("data:/data"), "trial": service("new:/data")}, volumes=VOLUMES)
     project.apply()

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use goat_core::model::text::list;
 use goat_core::model::volume::{
-    binding_mounts, lasting_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record,
+    binding_mounts, is_of_one_node, lasting_mounts, lost_image_volumes, may_be_named, path_mounts, split_path_record,
 };
-use goat_core::model::{Inventory, Mode, ServiceSpec};
+use goat_core::model::{Inventory, Mode, Mount, ServiceSpec};
 use goat_proto::v1::{GetTaskRequest, ListTasksRequest, Task, Volume};
 use tonic::Code;
 
@@ -84,7 +84,8 @@ pub async fn confirm_data_loss(context: &CommandContext, node: &str, force: bool
     Err(Failure::failed(format!("{node} was not drained: not confirmed")))
 }
 
-/// Warns of the volumes of global services that no other node has. They do not move, and no task waits for them.
+/// Warns of the volumes of global services that no other node has, and of those that are named after the node.
+/// They do not move, and no task waits for them.
 async fn warn_about_only_copies(client: &Client, node: &str) -> Result<(), Failure> {
     let mut volumes = KnownData::list(client).await?;
     volumes.retain(|copy| !copy.is_spare);
@@ -94,12 +95,18 @@ async fn warn_about_only_copies(client: &Client, node: &str) -> Result<(), Failu
     if left.is_empty() {
         return Ok(());
     }
-    for spec in present_specs(client).await?.iter().filter(|spec| spec.mode == Mode::Global) {
-        let is_written =
-            |copy: &&&Volume| lasting_mounts(spec).any(|it| !it.read_only && may_be_named(it, spec, &copy.name));
+    for spec in &present_specs(client).await? {
+        let is_global = spec.mode == Mode::Global;
+        let stays = |mount: &Mount, copy: &Volume| {
+            is_global || (is_of_one_node(mount) && [&copy.node, &copy.node_id].iter().any(|it| copy.name.contains(*it)))
+        };
+        let is_written = |copy: &&&Volume| {
+            lasting_mounts(spec).any(|it| !it.read_only && may_be_named(it, spec, &copy.name) && stays(it, copy))
+        };
+        let kind = if is_global { "the global service " } else { "" };
         for Volume { name, node, .. } in left.iter().filter(is_written) {
             print_stderr(&format!(
-                "warning: only {node} has the volume {name} of the global service {}; it does not move, and a task on another node starts \
+                "warning: only {node} has the volume {name} of {kind}{}; it does not move, and a task on another node starts \
                  without its data; `goatctl volume export {name} FILE.tar --node {node}` saves it",
                 spec.name
             ));
