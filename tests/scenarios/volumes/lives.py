@@ -397,14 +397,20 @@ def test_a_backup_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster
 
 
 @pytest.mark.parametrize(
-    ("rule", "refusal"),
-    [("node.name==w1", "allow no ready node"), pytest.param("node.name!=w3", "on another node than w1", marks=pytest.mark.full)],
+    ("rule", "is_paused", "refusal"),
+    [
+        ("node.name==w1", False, "allow no ready node"),
+        pytest.param("node.name!=w3", True, "is paused or drained", marks=pytest.mark.full),
+        pytest.param("node.name!=w3", False, "on another node than w1", marks=pytest.mark.full),
+    ],
 )
 def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(
-    cluster: Cluster, directory: Path, rule: str, refusal: str
+    cluster: Cluster, directory: Path, rule: str, is_paused: bool, refusal: str
 ) -> None:
-    cluster.goatctl("node", "pause", "w2")
-    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--constraint", rule)
+    # Each worker has 16 CPUs.
+    cluster.create_container_service("filler", ":", "--cpu", 16, "--constraint", "node.name==w2")
+    cluster.goatctl("node", "pause" if is_paused else "activate", "w2")
+    cluster.create_container_service("db", DATABASE, "--mount", "data:/data", "--cpu", 1, "--constraint", rule)
     wait_until("db has started", lambda: rows_of(cluster))
     back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))
     (cluster.files("data") / "db").write_text("later rows")

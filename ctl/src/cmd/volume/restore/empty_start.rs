@@ -171,12 +171,21 @@ fn check_can_load(lost: &Volume, mut servers: Vec<&ServiceSpec>, chosen: &str, n
     let is_excluded = |spec: &ServiceSpec| {
         !spec.placement.constraints.is_empty() && !nodes.iter().any(|node| node.state == "ready" && allows(spec, node))
     };
+    let is_kept_away = |spec: &ServiceSpec| {
+        let mut allowed = nodes.iter().filter(|node| node.state == "ready" && allows(spec, node));
+        allowed.clone().next().is_some() && allowed.all(|node| node.availability != "active")
+    };
     match servers.first() {
         Some(first) if servers.iter().copied().all(is_excluded) => Err(Failure::failed(format!(
             "the constraints of {} allow no ready node, so no task would load the dump",
             first.name
         ))
         .with_hint("change them, or add a node that they allow; then repeat this command")),
+        Some(first) if servers.iter().copied().all(is_kept_away) => Err(Failure::failed(format!(
+            "each ready node that {} may use is paused or drained, so no task would load the dump",
+            first.name
+        ))
+        .with_hint("run `goatctl node activate` for one of them, and repeat this command")),
         Some(first) if servers.iter().all(|spec| spec.mode == Mode::Replicated { replicas: 0 }) => {
             Err(Failure::failed(format!("{} has 0 replicas, so no task would load the dump", first.name))
                 .with_hint(format!("run `goatctl service scale {} 1 --detach`, and repeat this command", first.name)))
@@ -358,7 +367,7 @@ mod tests {
     #[test]
     fn a_wrong_service_or_constraint_is_refused_before_the_empty_start() {
         let lost = Volume { services: vec!["db".into()], ..Volume::default() };
-        let nodes = [Node { state: "ready".into(), ..Node::default() }];
+        let nodes = [Node { state: "ready".into(), availability: "active".into(), ..Node::default() }];
         for (chosen, needs_label, is_accepted) in [("db", false, true), ("bd", false, false), ("", true, false)] {
             let mut spec = ServiceSpec { name: "db".into(), ..ServiceSpec::default() };
             spec.placement.constraints = vec![goat_core::model::Constraint::equality("disk", needs_label, "ssd")];
