@@ -79,7 +79,7 @@ pub(super) async fn run(
     if phase == TransferPhase::Copying {
         return staged.commit(job, order, name, HashMap::new()).await;
     }
-    job.machine.fetch_images(order, job).await?;
+    job.fetch_images(order).await?;
     staging::pin_present(job, order, name).await
 }
 

@@ -181,31 +181,6 @@ impl Machine {
         }
     }
 
-    /// Gets and pins the images of the tasks that will follow the volumes, so that none is stopped for one that cannot start.
-    pub async fn fetch_images(&self, order: &TransferOrder, job: &Job<'_>) -> Result<(), Error> {
-        for image in &order.images {
-            let pull = if image.may_pull { PullPolicy::Missing } else { PullPolicy::Never };
-            if !self.runtime.has_image(&image.reference).await? {
-                let spec = ServiceSpec { image: image.reference.clone(), pull, ..ServiceSpec::default() };
-                self.runtime.pull_image(&spec, image.login.clone()).await.map_err(Error::from).map_err(|error| {
-                    let remedy = "give its service an image that the node can get, or scale it to 0";
-                    Error {
-                        text: format!("the node lacks the image {}; {remedy}; {}", spec.image, error.text),
-                        ..error
-                    }
-                })?;
-            }
-        }
-        let references: Vec<&str> = order.images.iter().map(|image| image.reference.as_str()).collect();
-        if !references.is_empty()
-            && let Err(error) = self.volumes().pin_images(&references, job.id).await
-        {
-            warn!(transfer_id = %job.id, %error, "an image is not protected from a prune during a transfer");
-            job.warn_of_prunes();
-        }
-        Ok(())
-    }
-
     /// Returns the task in which the order's command runs.
     pub async fn command_task(&self, order: &TransferOrder) -> Result<TaskMeta, Error> {
         let mut tasks = self.runtime.list().await?.into_iter();
@@ -345,6 +320,33 @@ impl<'a> Job<'a> {
         if !self.machine.pin(name, self.id).await {
             self.warn_of_prunes();
         }
+    }
+
+    /// Gets and pins the images of the tasks that will follow the volumes, so that none is stopped for one that cannot start.
+    pub async fn fetch_images(&self, order: &TransferOrder) -> Result<(), Error> {
+        for image in &order.images {
+            let pull = if image.may_pull { PullPolicy::Missing } else { PullPolicy::Never };
+            if !self.machine.runtime.has_image(&image.reference).await? {
+                let spec = ServiceSpec { image: image.reference.clone(), pull, ..ServiceSpec::default() };
+                self.machine.runtime.pull_image(&spec, image.login.clone()).await.map_err(Error::from).map_err(
+                    |error| {
+                        let remedy = "give its service an image that the node can get, or scale it to 0";
+                        Error {
+                            text: format!("the node lacks the image {}; {remedy}; {}", spec.image, error.text),
+                            ..error
+                        }
+                    },
+                )?;
+            }
+        }
+        let references: Vec<&str> = order.images.iter().map(|image| image.reference.as_str()).collect();
+        if !references.is_empty()
+            && let Err(error) = self.machine.volumes().pin_images(&references, self.id).await
+        {
+            warn!(transfer_id = %self.id, %error, "an image is not protected from a prune during a transfer");
+            self.warn_of_prunes();
+        }
+        Ok(())
     }
 
     pub fn warn_of_prunes(&self) {

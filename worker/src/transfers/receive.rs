@@ -91,7 +91,7 @@ impl VolumeReceiver {
             staging::warn_of_undeletable(job, name).await?;
         }
         staging::pin(job).await;
-        job.machine.fetch_images(order, job).await?;
+        job.fetch_images(order).await?;
         let mut last = Duration::MAX;
         for number in 1..=MAX_PASSES {
             let began = Instant::now();

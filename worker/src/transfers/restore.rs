@@ -33,7 +33,7 @@ pub(super) async fn run(
         if !is_load {
             staging::check_replaceable(job, order, name).await?;
             staging::pin(job).await;
-            job.machine.fetch_images(order, job).await?;
+            job.fetch_images(order).await?;
         }
         let restic = Restic::new(job.machine, &restore.environment).without_cache();
         job.note("opening the store");
