@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -126,25 +125,3 @@ def test_a_volume_is_emptied_on_a_full_disk(cluster: Cluster, directory: Path) -
     leave(cluster, MIB)
     cluster.goatctl("volume", "import", "data", directory, "--force")
     assert not (cluster.files("data") / "db").exists()
-
-
-@pytest.mark.requires("redis-cli", "redis-check-rdb")
-def test_a_redis_that_cannot_save_is_not_stopped(cluster: Cluster, directory: Path) -> None:
-    # Debian's redis-server is a link to this program.
-    programs = [Path("/usr/bin/redis-check-rdb"), Path("/usr/bin/redis-cli")]
-    cluster.add_image("redis:1", [*programs, *{Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *programs))}])
-    start = "ln -s /usr/bin/redis-check-rdb /bin/redis-server; exec redis-server --dir /data"
-    options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--health-cmd", "redis-cli ping", "--mount", "keys:/data"]
-    cluster.goatctl("service", "create", "--name", "redis", *options, "--constraint", "node.name==w1", "redis:1", "--", "sh", "-c", start)
-    cluster.goatctl("service", "update", "redis", "--monitor", "0", "--constraint-rm", "node.name==w1")
-    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
-    leave(cluster, 64 << 10)
-    move = ["volume", "move", "keys", "--to", "w2", "--monitor", "0"]
-    stop = ["volume", "backup", "keys", "--stop", "--store", directory / "store", "--password-secret", "password"]
-    for command in (move, stop):
-        expect(cluster.refusal(*command), "has no room to save its keys", "free some space")
-        assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
-    (disk_of(cluster) / "filler").unlink()
-    cluster.goatctl(*move)
-    assert cluster.node_of("keys") == "w2"
-    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"

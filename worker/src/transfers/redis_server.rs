@@ -1,9 +1,15 @@
 //! A running Redis. Unless it has an append-only file, it keeps its newest keys in memory until it stops.
 
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use goat_tree_copy::Tree;
+use procfs::FromRead;
+use procfs::process::Status;
+use rustix::fs::{Mode, OFlags, openat};
+use rustix::io::Errno;
+use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::job::{Error, blocking, mebibytes};
 use super::space;
@@ -13,34 +19,34 @@ use crate::runtime::docker::container_processes;
 const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 
 #[derive(Debug)]
-pub(super) struct Server {
+pub(super) struct Server<'a> {
     /// Its directory in `/proc`.
     process: PathBuf,
-    container: String,
+    container: &'a VolumeUser,
     /// Whether it has an append-only file. The next server reads that in place of the dump.
     pub has_log: bool,
 }
 
-impl Server {
+impl<'a> Server<'a> {
     /// Returns the servers that the agent sees in these containers. Blocks.
-    pub fn all_in(users: &[VolumeUser]) -> io::Result<Vec<Self>> {
+    pub fn all_in(users: &'a [VolumeUser]) -> io::Result<Vec<Self>> {
         let mut servers = Vec::new();
         container_processes(Path::new("/proc"), |pid, container| {
             if let Some(user) = users.iter().find(|user| user.container_id == container) {
-                servers.extend(Self::read(format!("/proc/{pid}").into(), &user.name));
+                servers.extend(Self::read(format!("/proc/{pid}").into(), user));
             }
         })?;
         Ok(servers)
     }
 
     /// `None` for another program, and for one that has ended.
-    fn read(process: PathBuf, container: &str) -> Option<Self> {
+    fn read(process: PathBuf, container: &'a VolumeUser) -> Option<Self> {
         if !PROGRAMS.contains(&std::fs::read_to_string(process.join("comm")).ok()?.trim()) {
             return None;
         }
         let mut open = process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok());
         let has_log = open.any(|file| file.extension().is_some_and(|it| it == "aof"));
-        Some(Self { process, container: container.to_owned(), has_log })
+        Some(Self { process, container, has_log })
     }
 
     /// Returns the directory of its files, as a path that ends with the server.
@@ -48,36 +54,85 @@ impl Server {
         self.process.join("cwd")
     }
 
-    /// Returns the bytes that its next dump may need and those that are free, if the latter are fewer. `None` also if it has ended.
-    fn shortage(&self) -> Option<(u64, u64)> {
+    /// Whether its directory is in this volume. An application may have a Redis in its container that is meant to save nothing.
+    fn saves_into(&self, name: &str) -> bool {
+        let Ok(dir) = self.dir().read_link() else { return false };
+        dir.ancestors().find_map(|it| self.container.volumes.get(it.to_str()?)).is_some_and(|it| it.name == name)
+    }
+
+    /// Describes why it could not write its next dump, with the remedy. `None` also if it has ended.
+    fn obstacle(&self) -> Option<String> {
+        let status = Status::from_file(self.process.join("status")).ok()?;
+        match create_file_as(&File::open(self.dir()).ok()?, &status) {
+            Err(Errno::ACCESS | Errno::PERM) => {
+                return Some(format!("its user {} may not write its directory; give that to this user", status.euid));
+            }
+            Err(Errno::NOSPC | Errno::DQUOT) => return Some("its disk takes no new file; delete some there".into()),
+            Ok(()) | Err(_) => {}
+        }
         let disk = Tree::open(&self.dir()).ok()?;
-        let status = std::fs::read_to_string(self.process.join("status")).ok()?;
-        let memory = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
-        let memory_bytes = memory.trim_end_matches("kB").trim().parse::<u64>().ok()? << 10;
-        let last_bytes = self.dir().join("dump.rdb").metadata().map_or(0, |file| file.len());
-        // A dump can be far smaller than the memory, so that counts only on a disk that is nearly full.
-        let needed_bytes = last_bytes.max(memory_bytes.min(space::reserve_bytes(&disk).ok()?));
+        let files = self.dir().read_dir().ok()?.flatten();
+        let dumps = files.filter(|file| file.path().extension().is_some_and(|it| it == "rdb"));
+        let last_bytes = dumps.filter_map(|file| Some(file.metadata().ok()?.len())).max().unwrap_or(0);
+        let needed_bytes = next_dump_bytes(last_bytes, status.rssanon? << 10, space::reserve_bytes(&disk).ok()?);
         let free_bytes = disk.free_bytes().ok()?;
-        (free_bytes < needed_bytes).then_some((needed_bytes, free_bytes))
+        (free_bytes < needed_bytes).then(|| {
+            format!("it may need {}, and {} MiB are free; free some space", mebibytes(needed_bytes), free_bytes >> 20)
+        })
     }
 }
 
-/// Fails if a server has no room for the dump that it writes as it stops. It would go on serving until it is killed.
-pub(super) async fn check_can_save(users: &[VolumeUser]) -> Result<(), Error> {
+/// Estimates a dump. It is often far smaller than the memory, and Redis takes no more writes once a dump has failed.
+fn next_dump_bytes(last_bytes: u64, memory_bytes: u64, margin_bytes: u64) -> u64 {
+    memory_bytes.min(last_bytes.saturating_mul(2).saturating_add(margin_bytes))
+}
+
+/// Creates a file without a name, which ends at once, with the ids and capabilities of a process. Does nothing if the agent cannot
+/// take those.
+fn create_file_as(dir: &File, status: &Status) -> Result<(), Errno> {
+    let take_ids = || {
+        thread::set_thread_groups(&Vec::from_iter(status.groups.iter().map(|id| Gid::from_raw(*id))))?;
+        thread::set_thread_res_gid(None, Gid::from_raw(status.egid), None)?;
+        thread::set_thread_res_uid(None, Uid::from_raw(status.euid), None)?;
+        let own = thread::capabilities(None)?;
+        let effective = own.permitted & CapabilitySet::from_bits_retain(status.capeff);
+        thread::set_capabilities(None, CapabilitySets { effective, ..own })
+    };
+    let create = || match take_ids() {
+        Ok(()) => openat(dir, ".", OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR).map(drop),
+        Err(_) => Ok(()),
+    };
+    // The ids end with the thread.
+    std::thread::scope(|scope| scope.spawn(create).join()).unwrap_or(Ok(()))
+}
+
+/// Fails if a server could not write the dump that it makes as it stops. It would go on serving until it is killed.
+pub(super) async fn check_can_save(name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    let name = name.to_owned();
     let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
     blocking(move || {
-        for server in Server::all_in(&writers)?.iter().filter(|server| !server.has_log) {
-            if let Some((needed_bytes, free_bytes)) = server.shortage() {
+        for server in Server::all_in(&writers)?.iter().filter(|it| !it.has_log && it.saves_into(&name)) {
+            if let Some(obstacle) = server.obstacle() {
                 return Err(Error::permanent(format!(
-                    "Redis in {} has no room to save its keys as it stops: it may need {}, and {} MiB are free; free some space on its \
-                     node, or scale its service to 0 to give up the keys since its last save",
-                    server.container,
-                    mebibytes(needed_bytes),
-                    free_bytes >> 20
+                    "Redis in {} could not save its keys as it stops: {obstacle}, or scale its service to 0 to give up the keys \
+                     since its last save",
+                    server.container.name
                 )));
             }
         }
         Ok(())
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::next_dump_bytes;
+
+    #[test]
+    fn a_dump_may_have_grown_but_not_beyond_the_memory() {
+        for (last, memory, expected) in [(67, 85, 85), (1_000, 8_000, 2_050), (0, 8, 8), (900, 8, 8)] {
+            assert_eq!(next_dump_bytes(last, memory, 50), expected, "{last} {memory}");
+        }
+    }
 }

@@ -37,7 +37,7 @@ pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrde
 /// Fails if the data of a volume depends on the name, the files or the memory of a present container.
 async fn check_survives_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     host_names::check(machine, name, users).await?;
-    redis_server::check_can_save(users).await?;
+    redis_server::check_can_save(name, users).await?;
     omissions::check_links(machine, name, users).await
 }
 
