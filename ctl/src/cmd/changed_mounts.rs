@@ -5,6 +5,7 @@
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, with the files of PostgreSQL | another `PGDATA` | needs `--force` |
+//! | such data, with the dump of Redis | `--appendonly yes` | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data, read-only | another subpath | a warning |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |
@@ -28,6 +29,7 @@ use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
 use goat_proto::v1::{ListTasksRequest, ListTransfersRequest, Node, Volume};
 
+use super::data_directory::{self, Setting};
 use crate::client::{Client, TransfersClient};
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -75,8 +77,8 @@ pub struct MountChange {
     /// A description of what the target gets.
     pub new: String,
     pub needs_consent: bool,
-    /// Whether the mount stays, and a variable leads the program elsewhere.
-    pub is_of_variable: bool,
+    /// The setting that leads the program elsewhere, if the mount stays.
+    pub setting: Option<Setting>,
 }
 
 impl fmt::Display for MountChange {
@@ -121,7 +123,7 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
             needs_consent: !is_harmless
                 && (is_recorded || is_on_server(old, before))
                 && !after.placement.allow_empty_volumes,
-            is_of_variable: false,
+            setting: None,
         });
     }
     changes.extend(before.mounts.iter().filter_map(|old| other_options(old, before, after)));
@@ -140,12 +142,13 @@ pub(super) fn with_every_tmpfs(spec: &ServiceSpec) -> ServiceSpec {
 
 fn other_directory(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> Option<MountChange> {
     let has_data = known.has(old, before) || is_on_server(old, before);
+    let (setting, new) = data_directory::change(old, before, after).filter(|_| has_data)?;
     Some(MountChange {
-        new: super::data_directory::change(old, before, after).filter(|_| has_data)?,
+        new,
         service: after.name.clone(),
         old: Mount { source: source_of(old, before), ..old.clone() },
         needs_consent: !after.placement.allow_empty_volumes,
-        is_of_variable: true,
+        setting: Some(setting),
     })
 }
 
@@ -185,7 +188,7 @@ fn other_options(old: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Opti
         new: text.into(),
         // A plain mount may be meant to use the volume as it is, as an external one does.
         needs_consent: stays_in_memory || (!is_plain && is_lasting(old, before)),
-        is_of_variable: false,
+        setting: None,
     })
 }
 
@@ -218,7 +221,7 @@ fn hidden_parts(old: &Mount, before: &ServiceSpec, after: &ServiceSpec, known: &
             old: Mount { source: source.clone(), target: target.into(), subpath, ..old.clone() },
             new: describe_target(after, target, known),
             needs_consent: may_be_empty && !after.placement.allow_empty_volumes,
-            is_of_variable: false,
+            setting: None,
         })
     };
     let sent = after.files.iter().filter(|file| file.is_archive && mount_at(after, &file.target).is_none());

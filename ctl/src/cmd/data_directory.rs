@@ -1,4 +1,4 @@
-//! A changed `PGDATA` lets PostgreSQL start empty, although its mounts stay the same.
+//! The settings whose change lets a server start empty, although its mounts stay the same.
 
 use std::path::Path;
 
@@ -7,9 +7,54 @@ use goat_core::model::{Mount, ServiceSpec};
 const VARIABLE: &str = "PGDATA";
 /// The official images keep their data below this: in `data`, and from version 18 on in `VERSION/docker`.
 const HOME: &str = "/var/lib/postgresql";
+/// The directory of the official image.
+const REDIS_DIR: &str = "/data";
 
-/// Describes the directory that the server gets in place of one in this mount; `None` if that stays, or may stay.
-pub fn change(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    PostgresDirectory,
+    /// With an append-only file, Redis ignores its dump, and later overwrites it.
+    RedisLog,
+}
+
+impl Setting {
+    /// Says how the data can be kept, before the change.
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Self::PostgresDirectory => "to keep the data, leave the variable as it was",
+            Self::RedisLog => {
+                "to keep the keys, run `redis-cli config set appendonly yes` in the task, wait until `redis-cli info persistence` \
+                 has aof_enabled:1 and aof_rewrite_in_progress:0, and add --force"
+            }
+        }
+    }
+}
+
+/// Returns the setting that leads a server away from its data in this mount, and describes what it gets instead.
+pub fn change(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<(Setting, String)> {
+    let is_redis_dir = Path::new(option(before, "--dir").unwrap_or(REDIS_DIR)).starts_with(&mount.target);
+    if is_redis_dir && !mount.read_only && !has_log(before) && has_log(after) {
+        return Some((
+            Setting::RedisLog,
+            "`--appendonly yes`, with which Redis ignores its dump.rdb, and may start empty".into(),
+        ));
+    }
+    Some((Setting::PostgresDirectory, other_directory(mount, before, after)?))
+}
+
+/// Returns the last value of an option in the command, which may be the script of a shell.
+fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+    let parts = spec.command.iter().chain(&spec.args).flat_map(|word| word.split_whitespace());
+    let words = Vec::from_iter(parts.map(|word| word.trim_matches(['"', '\'', ';'])));
+    words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+}
+
+fn has_log(spec: &ServiceSpec) -> bool {
+    option(spec, "--appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"))
+}
+
+/// Describes the directory that PostgreSQL gets in place of one in this mount; `None` if that stays, or may stay.
+fn other_directory(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
     let [old, new] = [before, after].map(|spec| spec.env.get(VARIABLE).map(Path::new));
     let target = Path::new(&mount.target);
     let may_be_default = |path: &Path| path == target || is_official(path);
@@ -27,14 +72,29 @@ fn is_official(path: &Path) -> bool {
     path == Path::new(HOME).join("data") || (path.starts_with(HOME) && path.ends_with("docker"))
 }
 
-/// Whether two specs give their program the same mounts, and the same directory in them.
+/// Whether two specs give their program the same mounts, and the same files in them.
 pub fn is_same(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    one.mounts == other.mounts && one.env.get(VARIABLE) == other.env.get(VARIABLE)
+    one.mounts == other.mounts && one.env.get(VARIABLE) == other.env.get(VARIABLE) && has_log(one) == has_log(other)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_new_log_in_the_mount_of_redis_is_a_change() {
+        let mount = Mount { target: "/data".into(), ..Mount::default() };
+        let spec = |script: &str| ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
+        for (old, new, is_change) in [
+            ("redis-server", "redis-server --appendonly yes", true),
+            ("--appendonly no", "exec redis-server --appendonly 'YES'", true),
+            ("--appendonly yes", "--appendonly yes --port 1", false),
+            ("--appendonly yes", "redis-server", false),
+            ("--dir /other", "--dir /other --appendonly yes", false),
+        ] {
+            assert_eq!(change(&mount, &spec(old), &spec(new)).is_some(), is_change, "{old} {new}");
+        }
+    }
 
     #[test]
     fn only_another_directory_is_a_change() {

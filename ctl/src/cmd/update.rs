@@ -15,6 +15,7 @@ use tonic::Code;
 use super::bypassed_volumes;
 use super::changed_mounts::{self, KnownData};
 use super::confirmation;
+use super::data_directory::Setting;
 use super::ending_tasks;
 use super::images::ImageResolver;
 use super::second_writers;
@@ -254,8 +255,15 @@ async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &S
     // The update was accepted, so a failed read must not end the command.
     let Ok(known) = KnownData::read(&context.client).await else { return };
     for change in changed_mounts::compare(&before, &after, &known) {
-        let undo = format!("goatctl service rollback {} --force", after.name);
-        print_stderr(&format!("warning: {change}; the earlier data stays, and `{undo}` mounts it again"));
+        let way_back = if change.setting == Some(Setting::RedisLog) {
+            format!(
+                "its next save or stop overwrites that file, so first run `goatctl volume export {} FILE.tar`",
+                change.old.source
+            )
+        } else {
+            format!("the earlier data stays, and `goatctl service rollback {} --force` mounts it again", after.name)
+        };
+        print_stderr(&format!("warning: {change}; {way_back}"));
     }
 }
 

@@ -78,6 +78,14 @@ def test_another_directory_for_postgresql_needs_force(cluster: Cluster, director
     expect(cluster.refusal("service", "rollback", "shop-app"), "another PGDATA")
 
 
+def test_a_new_log_for_redis_needs_force(cluster: Cluster, directory: Path) -> None:
+    script = ["sh", "-c", "trap exit TERM; while sleep 0.1; do :; done", "redis-server"]
+    cluster.goatctl(*apply_words(directory, {"command": script}))
+    changed = apply_words(directory, {"command": [*script, "--appendonly", "yes"]})
+    expect(cluster.refusal(*changed), "Redis ignores its dump.rdb", "config set appendonly yes")
+    cluster.goatctl(*changed, "--force")
+
+
 def test_a_slow_reader_gets_all_output_of_a_command(cluster: Cluster) -> None:
     cluster.create_container_service("db", ":")
     # The command fills all buffers, counts its lines, and ends.

@@ -135,8 +135,8 @@ impl Comparison<'_> {
         let has_options = volume.as_ref().is_some_and(|volume| !volume.driver.is_empty() || !volume.options.is_empty());
         let options = if has_options { ", with its earlier driver and options" } else { "" };
         let is_memory = volume.as_ref().and_then(|it| it.options.get("type")).is_some_and(|kind| kind == "tmpfs");
-        let remedy = if change.is_of_variable {
-            "to keep the data, leave the variable as it was".to_owned()
+        let remedy = if let Some(setting) = change.setting {
+            setting.remedy().to_owned()
         } else if is_memory {
             "give the volume a new `name`".to_owned()
         } else if !subpath.is_empty() {
