@@ -28,6 +28,7 @@ mod output;
 mod pauses;
 mod read_back;
 mod receive;
+mod redis_files;
 mod redis_server;
 mod restic;
 mod restore;

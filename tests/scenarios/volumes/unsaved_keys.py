@@ -1,5 +1,6 @@
-"""Redis saves its keys as it stops. If it cannot, it goes on until it is killed, so no transfer stops it then."""
+"""Redis saves its keys as it stops, and reads them as it starts. A transfer is refused if either would fail."""
 
+import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ import pytest
 from support.cluster import Cluster, docker_cluster
 from support.programs import expect, run
 from support.restic import PASSWORD
+from support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic", "redis-cli", "redis-check-rdb")]
 
@@ -48,9 +50,9 @@ def filler_of(cluster: Cluster) -> Path:
     return disk_of(cluster) / ".filler"
 
 
-def start_redis(cluster: Cluster, arguments: str) -> None:
+def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
     """Starts it on w1, with one key."""
-    start = f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; exec /dev/shm/redis-server {arguments}"
+    start = f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; {prefix} /dev/shm/redis-server {arguments}"
     options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--user", USER, "--health-cmd", "redis-cli ping"]
     place = ["--mount", "keys:/data", "--constraint", "node.name==w1"]
     cluster.goatctl("service", "create", "--name", "redis", *options, *place, "redis:1", "--", "sh", "-c", start)
@@ -59,10 +61,10 @@ def start_redis(cluster: Cluster, arguments: str) -> None:
     cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
 
 
-def take_space(cluster: Cluster) -> None:
+def take_space(cluster: Cluster, free_bytes: int = 64 << 10) -> None:
     disk = shutil.disk_usage(disk_of(cluster))
     assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
-    run("fallocate", "--length", disk.free - (64 << 10), filler_of(cluster) / "file")
+    run("fallocate", "--length", disk.free - free_bytes, filler_of(cluster) / "file")
 
 
 def take_inodes(cluster: Cluster) -> None:
@@ -95,3 +97,33 @@ def test_a_cache_outside_of_the_volume_prevents_no_move(cluster: Cluster) -> Non
     start_redis(cluster, "--dir / --save ''")
     cluster.goatctl(*MOVE)
     assert cluster.node_of("keys") == "w2"
+
+
+def test_a_redis_that_would_get_no_signal_is_not_stopped(cluster: Cluster) -> None:
+    start_redis(cluster, "--dir /data; echo ended", prefix="")
+    expect(cluster.refusal(*MOVE), "could not save its keys", "passes on no signal")
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
+
+
+def test_a_shell_with_a_trap_prevents_no_move(cluster: Cluster) -> None:
+    start_redis(cluster, "--dir /data & wait; wait", prefix="trap 'kill $!' TERM;")
+    cluster.goatctl(*MOVE)
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
+
+
+def test_a_dump_does_not_replace_the_log_that_a_server_reads(cluster: Cluster, directory: Path) -> None:
+    start_redis(cluster, "--dir /data")
+    cluster.goatctl("volume", "backup", "keys", "--stop", "--store", directory / "store", "--password-secret", "password", "--monitor", "0")
+    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
+    wait_until("the log is written", lambda: list(cluster.files("keys").glob("*/appendonly.aof.*.incr.aof")))
+    expect(cluster.refusal("volume", "restore", "keys", "--force"), "no append-only file")
+    cluster.goatctl("volume", "backup", "keys", "--pause")
+    cluster.goatctl("volume", "restore", "keys", "--force", "--monitor", "0")
+
+
+def test_a_dump_does_not_move_to_a_disk_without_room_for_the_next(cluster: Cluster) -> None:
+    cluster.create_container_service("db", ":", "--mount", "keys:/data", "--constraint", "node.name!=w1")
+    cluster.goatctl("service", "update", "db", "--monitor", "0", "--constraint-rm", "node.name!=w1")
+    (cluster.files("keys") / "dump.rdb").write_bytes(os.urandom(40 << 20))
+    take_space(cluster, free_bytes=70 << 20)
+    expect(cluster.refusal("volume", "move", "keys", "--to", "w1"), "no space for the next dump")

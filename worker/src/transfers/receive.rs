@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::source::{PERMANENT, REQUEST_BYTES};
 use super::staging::{self, Staged};
-use super::{mapped_owners, space};
+use super::{mapped_owners, redis_files, space};
 use crate::resources::disk::DiskSpace;
 
 /// Bytes that may be on their way.
@@ -109,6 +109,7 @@ impl VolumeReceiver {
             let staged = Staged::open(job, at).await?;
             staged.check_loses_no_backup(job, order, name).await?;
             mapped_owners::check(job, name, &staged.dir).await?;
+            redis_files::check_room_for_dump(name, &staged.dir)?;
         }
         Ok(())
     }

@@ -9,14 +9,19 @@ use procfs::FromRead;
 use procfs::process::Status;
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::io::Errno;
+use rustix::process::Signal;
 use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::job::{Error, blocking, mebibytes};
+use super::redis_files::dump_bytes;
 use super::space;
 use crate::runtime::VolumeUser;
 use crate::runtime::docker::container_processes;
 
 const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
+/// Main programs that do nothing for their children on a stop signal, unless they have a trap.
+const DEAF_PROGRAMS: [&str; 6] = ["sh", "ash", "bash", "dash", "sleep", "tail"];
+const DOCKER_INIT: &str = "docker-init";
 
 #[derive(Debug)]
 pub(super) struct Server<'a> {
@@ -54,15 +59,33 @@ impl<'a> Server<'a> {
         self.process.join("cwd")
     }
 
-    /// Whether its directory is in this volume. An application may have a Redis in its container that is meant to save nothing.
-    fn saves_into(&self, name: &str) -> bool {
-        let Ok(dir) = self.dir().read_link() else { return false };
-        dir.ancestors().find_map(|it| self.container.volumes.get(it.to_str()?)).is_some_and(|it| it.name == name)
+    /// Returns its directory as a part of this volume. `None` for another place: an application may have a Redis in its container
+    /// that is meant to save nothing.
+    pub fn part_of(&self, name: &str) -> Option<PathBuf> {
+        let dir = self.dir().read_link().ok()?;
+        let (target, volume) = dir.ancestors().find_map(|it| self.container.volumes.get_key_value(it.to_str()?))?;
+        Some(volume.subpath.join(dir.strip_prefix(target).ok()?)).filter(|_| volume.name == name)
+    }
+
+    /// Returns the name of the container's main program if the stop signal ends with that.
+    fn deaf_parent(own: &Status) -> Option<String> {
+        let status_of = |pid: i32| Status::from_file(format!("/proc/{pid}/status")).ok();
+        let depth = |status: &Status| status.nspid.as_ref().map_or(0, Vec::len);
+        let parents = std::iter::successors(status_of(own.ppid), |it| status_of(it.ppid));
+        let in_container = parents.take_while(|it| depth(own) > 1 && depth(it) == depth(own));
+        let main = in_container.filter(|it| it.name != DOCKER_INIT).last()?;
+        let has_trap = main.sigcgt & (1 << (Signal::TERM.as_raw() - 1)) != 0;
+        (DEAF_PROGRAMS.contains(&main.name.as_str()) && !has_trap).then_some(main.name)
     }
 
     /// Describes why it could not write its next dump, with the remedy. `None` also if it has ended.
     fn obstacle(&self) -> Option<String> {
         let status = Status::from_file(self.process.join("status")).ok()?;
+        if let Some(parent) = Self::deaf_parent(&status) {
+            return Some(format!(
+                "it runs below `{parent}`, which passes on no signal; run `redis-cli save` in the task and start the server with `exec`"
+            ));
+        }
         match create_file_as(&File::open(self.dir()).ok()?, &status) {
             Err(Errno::ACCESS | Errno::PERM) => {
                 return Some(format!("its user {} may not write its directory; give that to this user", status.euid));
@@ -71,9 +94,7 @@ impl<'a> Server<'a> {
             Ok(()) | Err(_) => {}
         }
         let disk = Tree::open(&self.dir()).ok()?;
-        let files = self.dir().read_dir().ok()?.flatten();
-        let dumps = files.filter(|file| file.path().extension().is_some_and(|it| it == "rdb"));
-        let last_bytes = dumps.filter_map(|file| Some(file.metadata().ok()?.len())).max().unwrap_or(0);
+        let last_bytes = dump_bytes(&self.dir()).unwrap_or(0);
         let needed_bytes = next_dump_bytes(last_bytes, status.rssanon? << 10, space::reserve_bytes(&disk).ok()?);
         let free_bytes = disk.free_bytes().ok()?;
         (free_bytes < needed_bytes).then(|| {
@@ -111,7 +132,7 @@ pub(super) async fn check_can_save(name: &str, users: &[VolumeUser]) -> Result<(
     let name = name.to_owned();
     let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
     blocking(move || {
-        for server in Server::all_in(&writers)?.iter().filter(|it| !it.has_log && it.saves_into(&name)) {
+        for server in Server::all_in(&writers)?.iter().filter(|it| !it.has_log && it.part_of(&name).is_some()) {
             if let Some(obstacle) = server.obstacle() {
                 return Err(Error::permanent(format!(
                     "Redis in {} could not save its keys as it stops: {obstacle}, or scale its service to 0 to give up the keys \

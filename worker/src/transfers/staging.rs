@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
-use super::{file_search, image_volumes, mapped_owners, stopped_tasks};
+use super::{file_search, image_volumes, mapped_owners, redis_files, stopped_tasks};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
@@ -161,6 +161,7 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
+        redis_files::check_are_read(job.machine, name, &staged.dir).await?;
         stopped_tasks::check_before_replacement(job, order, name).await?;
         job.pin(name).await;
     }

@@ -1,0 +1,51 @@
+//! Refuses new files of a volume with which Redis would start empty, or soon take no writes.
+
+use std::path::{Path, PathBuf};
+
+use goat_tree_copy::Tree;
+
+use super::job::{Error, Machine, blocking, mebibytes};
+use super::redis_server::Server;
+
+/// Returns the size of the largest dump in a directory.
+pub(super) fn dump_bytes(dir: &Path) -> Option<u64> {
+    let dumps = dir.read_dir().ok()?.flatten().filter(|file| file.path().extension().is_some_and(|it| it == "rdb"));
+    dumps.filter_map(|file| Some(file.metadata().ok()?.len())).max()
+}
+
+/// Whether a directory has an append-only file. From version 7 on, that is in a directory of its own.
+fn has_log(dir: &Path) -> bool {
+    let entries = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_log = |path: PathBuf| path.extension().is_some_and(|it| it == "aof" || it == "manifest");
+    entries(dir.to_owned()).any(|path| is_log(path.clone()) || (!path.is_symlink() && entries(path).any(is_log)))
+}
+
+/// Fails if a running server would look for an append-only file, and the files in `staged` have only a dump.
+pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
+    let users = machine.volumes().users_of(name).await?;
+    let (name, staged) = (name.to_owned(), staged.to_owned());
+    blocking(move || {
+        let servers = Server::all_in(&users)?;
+        let mut dirs = servers.iter().filter(|it| it.has_log).filter_map(|it| Some(staged.join(it.part_of(&name)?)));
+        if !dirs.any(|dir| dump_bytes(&dir).is_some() && !has_log(&dir)) {
+            return Ok(());
+        }
+        Err(Error::permanent(format!(
+            "the new files of {name} have a dump of Redis and no append-only file, so its server would start empty; turn `appendonly` \
+             off first, and then see \"Turn on the append-only file\" in docs/backups.md"
+        )))
+    })
+    .await
+}
+
+/// Fails if the disk of `staged` cannot take a second dump. Redis writes that before it deletes the first.
+pub(super) fn check_room_for_dump(name: &str, staged: &Path) -> Result<(), Error> {
+    let free_bytes = Tree::open(staged)?.free_bytes()?;
+    let Some(bytes) = dump_bytes(staged).filter(|bytes| *bytes > free_bytes) else { return Ok(()) };
+    Err(Error::permanent(format!(
+        "the target has no space for the next dump of Redis in {name}, so that would take no writes: {} are needed, and {} MiB would \
+         be free; make room, or choose another node",
+        mebibytes(bytes),
+        free_bytes >> 20
+    )))
+}
