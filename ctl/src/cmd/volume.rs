@@ -77,10 +77,13 @@ fn confirm_loss(spare: &Volume, force: bool) -> Result<(), Failure> {
 
 pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure> {
     let mut volumes = context.client.list_volumes().await?;
+    let is_away = |volume: &&Volume| !volume.is_spare && volume.node_state != "ready";
+    let away = Vec::from_iter(volumes.iter().filter(is_away).cloned());
     volumes.retain(|volume| volume.services.is_empty());
     rollback_data::keep_needed(&context.client, &mut volumes).await?;
     keep_set_aside(&mut volumes);
     keep_with_unknown_user(&mut volumes);
+    keep_last_copies(&mut volumes, &away);
     if !force {
         print_stderr(if volumes.is_empty() {
             "there is nothing to delete"
@@ -123,6 +126,18 @@ fn keep_with_unknown_user(unused: &mut Vec<Volume>) {
             "note: {name} stays, since tasks that the managers do not know have used it; `goatctl volume rm {name} --node {node}` \
              deletes it"
         ));
+    }
+}
+
+/// Takes the earlier copies out of a list whose present ones are `away`, and names them.
+fn keep_last_copies(unused: &mut Vec<Volume>, away: &[Volume]) {
+    for Volume { name, node: home, .. } in away {
+        let is_earlier = |copy: &mut Volume| copy.name == *name && copy.is_spare && !copy.is_made_for_reader;
+        for Volume { node, .. } in unused.extract_if(.., is_earlier) {
+            print_stderr(&format!(
+                "note: the copy on {node} stays, since it may be the last one of {name}: {home} does not respond"
+            ));
+        }
     }
 }
 

@@ -201,6 +201,8 @@ def test_the_last_copy_is_named_and_not_removed_unasked(cluster: Cluster, projec
     wait_until("status names the copy", lambda: f"the earlier copy on {source}" in cluster.goatctl("status"))
     expect(cluster.refusal("volume", "rm", "data", "--node", source), "may be the last one")
     cluster.goatctl("volume", "prune", "--force")
+    cluster.goatctl("service", "rm", "shop-db", "--detach")
+    wait_until("prune names the copy", lambda: "may be the last one" in cluster.attempt("volume", "prune", "--force").stderr)
     assert (cluster.files("data", source) / "db").read_text() == "rows"
     cluster.goatctl("volume", "rm", "data", "--node", source, "--force")
 
