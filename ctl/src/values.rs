@@ -31,7 +31,12 @@ pub struct Words(pub Vec<String>);
 
 /// Splits a command line like a shell, without its operators.
 pub fn words(text: &str) -> Result<Words, String> {
-    shlex::split(text).map(Words).ok_or_else(|| "a closing quote is missing".into())
+    // shlex makes an empty word of a backslash that continues a line between two blanks.
+    let words = shlex::split(text).and_then(|words| match words.contains(&String::new()) {
+        true => shlex::split(&text.replace(" \\\n", " ")),
+        false => Some(words),
+    });
+    words.map(Words).ok_or_else(|| "a closing quote is missing".into())
 }
 
 /// Parses a decimal number of CPUs. Returns thousandths.
@@ -199,6 +204,14 @@ pub fn env_file(path: &str) -> Result<EnvFile, String> {
 mod tests {
     use super::*;
     use goat_core::model::Strategy;
+
+    #[test]
+    fn a_continued_line_adds_no_word() {
+        assert_eq!(
+            words("pg_dump \\\n  -U '' app\n"),
+            Ok(Words(["pg_dump", "-U", "", "app"].map(String::from).into()))
+        );
+    }
 
     #[test]
     fn a_share_is_parsed_with_three_decimals() {
