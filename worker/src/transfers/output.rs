@@ -254,7 +254,11 @@ impl ErrorOutput {
 
     /// Returns the end of the output as one line.
     pub fn text(&self) -> String {
-        self.tail().split_whitespace().collect::<Vec<_>>().join(" ")
+        let text = self.tail().split_whitespace().collect::<Vec<_>>().join(" ");
+        match text.split_once(' ').filter(|_| self.tail.len() == MAX_TAIL_BYTES) {
+            Some((_, whole_words)) => format!("... {whole_words}"),
+            None => text,
+        }
     }
 
     /// Returns the end of the output. If that lacks the first error, the error replaces its beginning.
@@ -474,5 +478,12 @@ mod tests {
     fn the_first_error_is_named_however_much_follows() {
         let text = verdict(&format!("ERROR: first\n{}", "ERROR: later\n".repeat(400))).expect_err("it has failed");
         assert!(text.ends_with("401 errors, the first: ERROR: first"), "{text}");
+    }
+
+    #[test]
+    fn a_long_output_does_not_begin_in_a_word() {
+        let mut errors = ErrorOutput::default();
+        errors.add("removed ".repeat(MAX_TAIL_BYTES).as_bytes());
+        assert!(errors.text().starts_with("... removed removed"), "{}", errors.text());
     }
 }
