@@ -345,18 +345,18 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
             None if arriving.is_some() => arriving,
             None => return Ok(()),
         };
-        let moved = async {
+        let start = async {
+            if let Some(running) = running {
+                return Ok(running);
+            }
+            check_moves_off(context, node, &node_name).await?;
             let request = MoveVolumesRequest { volumes: Vec::from_iter(next), all: true, ..Default::default() };
-            let started = if let Some(running) = running {
-                running
-            } else {
-                check_moves_off(context, node, &node_name).await?;
-                start_move(context, request).await?
-            };
-            follow(context, started, flags).await
+            start_move(context, request).await
         };
         let hint = format!("{node} was not drained; repeat the command to continue");
-        let (outcome, transfer) = moved.await.map_err(|failure| failure.with_hint(&hint))?;
+        let options = format!("{hint}; for a move with other options, first run `goatctl volume move NAME`");
+        let started = start.await.map_err(|failure| failure.with_hint(options))?;
+        let (outcome, transfer) = follow(context, started, flags).await.map_err(|failure| failure.with_hint(&hint))?;
         if outcome == WaitOutcome::Detached {
             return Err(Failure::failed("interrupted before all volumes were moved").with_hint(hint));
         }
