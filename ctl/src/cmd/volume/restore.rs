@@ -9,8 +9,8 @@ use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupSettings, BackupStore, RestoreVolumeRequest, Transfer, Volume, VolumeBackups};
 
 use self::empty_start::{
-    check_dump, check_empty_start, check_has_no_unrecorded_copy, check_last_is_listed, check_nodes_have_dump,
-    check_wants_task, removed_spares, start_empty,
+    check_dump, check_empty_start, check_has_no_transfer, check_has_no_unrecorded_copy, check_last_is_listed,
+    check_nodes_have_dump, check_wants_task, removed_spares, start_empty,
 };
 use super::backup::{self, store_of};
 use super::transfer::{self, is_lost};
@@ -78,6 +78,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         check_last_is_listed(&listings.backups(), &row, &store, &snapshot)?;
         parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), &name);
         check_empty_start(lost, &volumes, force)?;
+        check_has_no_transfer(&context.client, &name).await?;
         check_has_no_unrecorded_copy(&context.client, &name, &volumes).await?;
         check_wants_task(context, lost, service.as_deref().unwrap_or(&known.dump_service)).await?;
         check_nodes_have_dump(context, lost, &listings, &dump).await?;

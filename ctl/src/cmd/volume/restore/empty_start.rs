@@ -142,6 +142,16 @@ pub(super) async fn check_has_no_unrecorded_copy(
     )))
 }
 
+/// Refuses a volume with a transfer, such as a move that waits for its lost source. The managers would not give it up.
+pub(super) async fn check_has_no_transfer(client: &Client, name: &String) -> Result<(), Failure> {
+    let mut transfers = transfer::list(client).await?.into_iter();
+    let Some(running) = transfers.find(|it| transfer::is_active(it) && it.volumes.contains(name)) else {
+        return Ok(());
+    };
+    Err(Failure::failed(format!("the {} of {name} has not ended", running.kind))
+        .with_hint(format!("run `goatctl volume cancel {name}`, and repeat this command")))
+}
+
 /// Refuses to give up a lost volume whose services would start no task.
 pub(super) async fn check_wants_task(context: &CommandContext, lost: &Volume, chosen: &str) -> Result<(), Failure> {
     let services = current_services(context).await?;
