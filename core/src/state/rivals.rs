@@ -138,7 +138,9 @@ impl State {
         let awaited = self.awaited_before(task)?;
         let node = self.node(awaited.node?)?;
         let service = &self.service(task.service)?.spec.name;
-        [awaited, task].into_iter().any(|task| self.is_rival_possible(task, node.id)).then(|| {
+        // After a transfer, even a paused node may take the task back.
+        let may_return = self.resumes_on(task).is_some_and(|source| source != node.id);
+        (may_return || [awaited, task].into_iter().any(|task| self.is_rival_possible(task, node.id))).then(|| {
             format!(
                 "waiting for node {name}, where task {id} may still run: it was lost without a confirmed lease; if the \
                  machine is off, run `goatctl node rm {name}`; to allow two instances, run `goatctl service update \
