@@ -385,7 +385,9 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         set_aside_unsaved_copies(apply, &row.volumes[0], row.work.wanted_backup());
         set_life(apply, &row.volumes[0], row.node, row.new_life());
     }
-    if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed {
+    // The lost managers have most likely seen a backup succeed, and its retention may have deleted the earlier ones.
+    let is_abandoned = row.error.as_deref() == Some(ABANDONED);
+    if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed && !is_abandoned {
         backups::record_incomplete(apply, &row);
     }
     if before.phase == TransferPhase::Finishing && apply.state.format() >= LIVES_FORMAT {

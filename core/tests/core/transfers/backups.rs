@@ -322,6 +322,16 @@ fn finish(leader: &mut Leader, id: TransferId, progress: TransferProgress, resul
 }
 
 #[test]
+fn a_backup_that_a_snapshot_has_caught_while_it_copied_does_not_count_as_incomplete() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Copying);
+    super::lives::recover(&mut leader);
+    assert_eq!(super::phase(&leader), TransferPhase::Failed);
+    assert_eq!(leader.state.backups_of("data").expect("it is set").incomplete, []);
+}
+
+#[test]
 fn a_backup_that_the_store_has_lost_is_not_the_last_one() {
     let mut leader = with_schedule(BackupMethod::Pause);
     for (bytes, is_lost, last) in [(10, true, None), (11, false, Some(11)), (12, true, Some(11))] {

@@ -225,7 +225,7 @@ fn managers_from_a_snapshot_learn_of_a_life_that_has_begun_right_after_it() {
     assert_eq!(life(&leader), of_failed_load);
 }
 
-fn recover(leader: &mut Leader) {
+pub fn recover(leader: &mut Leader) {
     let (name, address) = ("m9".into(), "m9.example:1".into());
     leader.done(Action::BootstrapFromSnapshot { id: 100, name, address, skip_versions: 1_000 });
 }
