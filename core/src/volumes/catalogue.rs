@@ -317,7 +317,7 @@ impl Catalogue {
             (true, true) | (false, false) => Ok(backup),
             (false, true) => Err(format!("the backup {:.8} has files, not a dump; omit --load", backup.id)),
             (true, false) => Err(format!(
-                "the backup {:.8} is a dump; pass it to a task with --load COMMAND, or choose another with --backup",
+                "the backup {:.8} is a dump; deploy its service, and pass it to a task with --load COMMAND, or choose another with --backup",
                 backup.id
             )),
         }

@@ -95,7 +95,15 @@ pub async fn prune(context: &CommandContext, force: bool) -> Result<(), Failure>
     let mut left = 0;
     for volume in &volumes {
         if let Err(failure) = remove(context, volume, false, &[]).await {
-            print_stderr(&format!("{} on {}: {}", volume.name, volume.node, failure.message));
+            let Volume { name, node, .. } = volume;
+            let remedy = if volume.node_state == "ready" {
+                String::new()
+            } else {
+                format!(
+                    "; if {node} is lost, `goatctl volume rm {name} --node {node} --forget` deletes only the record"
+                )
+            };
+            print_stderr(&format!("{name} on {node}: {}{remedy}", failure.message));
             left += 1;
         }
     }

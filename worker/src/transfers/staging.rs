@@ -91,7 +91,8 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
         let node = job.machine.identity.node_id();
         return Err(Error::permanent(format!(
             "the target has a volume {name} already, of another program or cluster; it may have other data, which `goatctl \
-             volume export {name} FILE.tar --node {node}` saves; a move, a restore or an import with `--force --to {node}` replaces its data"
+             volume export {name} FILE.tar --node {node}` saves; a move, a restore or an import with `--force --to {node}` replaces its data, and \
+             another --to leaves it"
         )));
     }
     if present.has_lost_dir() {

@@ -340,6 +340,8 @@ impl State {
         self.only_copy_with_readers(name)?;
         self.check_is_on(name, from)?;
         self.check_node(from, name)?;
+        let is_shared = self.format() >= LIVES_FORMAT && self.services_mounting(name).count() > 1;
+        let options = if is_shared { "--all --force" } else { "--force" };
         match self.volumes.get(name, to) {
             Some(row) if from == to => refuse(format!("the volume {name} is on {} already", row.node_name)),
             Some(row) if !overwrites && all.len() > 1 && self.format() >= LIVES_FORMAT => {
@@ -350,12 +352,12 @@ impl State {
             {
                 refuse(format!(
                     "{node_name} has an earlier copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
-                 export {name} {name}-{node_name}.tar --node {node_name}`, then replace it with `goatctl volume move {name} --to {node_name} --force`"
+                 export {name} {name}-{node_name}.tar --node {node_name}`, then replace it with `goatctl volume move {name} --to {node_name} {options}`"
                 ))
             }
             Some(Volume { node_name, .. }) if !overwrites => refuse(format!(
                 "{node_name} has an earlier copy of {name}; delete it with `goatctl volume rm {name} --node {node_name}`, or \
-                 replace it with `goatctl volume move {name} --to {node_name} --force`"
+                 replace it with `goatctl volume move {name} --to {node_name} {options}`"
             )),
             _ => Ok(()),
         }
