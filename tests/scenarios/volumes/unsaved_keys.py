@@ -27,7 +27,11 @@ def shared_cluster(programs: Path) -> Iterator[Cluster]:
         cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
         # Debian's redis-server is a link to the first program.
         files = [Path("/usr/bin/redis-check-rdb"), Path("/usr/bin/redis-cli")]
-        cluster.add_image("redis:1", [*files, *{Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *files))}])
+        libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *files))}
+        script = cluster.root / "start.sh"
+        script.write_text('#!/bin/sh\n"$@"\necho ended\n')
+        script.chmod(0o755)
+        cluster.add_image("redis:1", [*files, *libraries, script])
         run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},nr_inodes={INODES}", "small", disk_of(cluster))
         try:
             yield cluster
@@ -99,8 +103,12 @@ def test_a_cache_outside_of_the_volume_prevents_no_move(cluster: Cluster) -> Non
     assert cluster.node_of("keys") == "w2"
 
 
-def test_a_redis_that_would_get_no_signal_is_not_stopped(cluster: Cluster) -> None:
-    start_redis(cluster, "--dir /data; echo ended", prefix="")
+@pytest.mark.parametrize("is_in_file", [False, True])
+def test_a_redis_that_would_get_no_signal_is_not_stopped(cluster: Cluster, is_in_file: bool) -> None:
+    if is_in_file:
+        start_redis(cluster, "--dir /data", prefix=f"exec {cluster.root}/start.sh")
+    else:
+        start_redis(cluster, "--dir /data; echo ended", prefix="")
     expect(cluster.refusal(*MOVE), "could not save its keys", "passes on no signal")
     assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
 

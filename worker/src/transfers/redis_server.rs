@@ -20,7 +20,7 @@ use crate::runtime::docker::container_processes;
 
 const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 /// Main programs that do nothing for their children on a stop signal, unless they have a trap.
-const DEAF_PROGRAMS: [&str; 6] = ["sh", "ash", "bash", "dash", "sleep", "tail"];
+const DEAF_PROGRAMS: [&str; 7] = ["sh", "ash", "bash", "dash", "busybox", "sleep", "tail"];
 const DOCKER_INIT: &str = "docker-init";
 
 #[derive(Debug)]
@@ -75,7 +75,10 @@ impl<'a> Server<'a> {
         let in_container = parents.take_while(|it| depth(own) > 1 && depth(it) == depth(own));
         let main = in_container.filter(|it| it.name != DOCKER_INIT).last()?;
         let has_trap = main.sigcgt & (1 << (Signal::TERM.as_raw() - 1)) != 0;
-        (DEAF_PROGRAMS.contains(&main.name.as_str()) && !has_trap).then_some(main.name)
+        // The process of a script has the name of that file.
+        let program = std::fs::read_link(format!("/proc/{}/exe", main.pid)).ok()?;
+        let is_deaf = DEAF_PROGRAMS.iter().any(|name| program.ends_with(name) || main.name == *name);
+        (is_deaf && !has_trap).then_some(main.name)
     }
 
     /// Describes why it could not write its next dump, with the remedy. `None` also if it has ended.
