@@ -21,6 +21,7 @@ pub mod node;
 pub mod notice;
 pub mod placement;
 pub mod pushed_image;
+pub mod redis;
 mod resources;
 pub mod revision;
 pub mod route;

@@ -2,13 +2,11 @@
 
 use std::path::Path;
 
-use goat_core::model::{Mount, ServiceSpec};
+use goat_core::model::{Mount, ServiceSpec, redis};
 
 const VARIABLE: &str = "PGDATA";
 /// The official images keep their data below this: in `data`, and from version 18 on in `VERSION/docker`.
 const HOME: &str = "/var/lib/postgresql";
-/// The directory of the official image.
-const REDIS_DIR: &str = "/data";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Setting {
@@ -32,25 +30,14 @@ impl Setting {
 
 /// Returns the setting that leads a server away from its data in this mount, and describes what it gets instead.
 pub fn change(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<(Setting, String)> {
-    let is_redis_dir = Path::new(option(before, "--dir").unwrap_or(REDIS_DIR)).starts_with(&mount.target);
-    if is_redis_dir && !mount.read_only && !has_log(before) && has_log(after) {
+    let is_redis_dir = redis::dir(before).starts_with(&mount.target);
+    if is_redis_dir && !mount.read_only && !redis::has_log(before) && redis::has_log(after) {
         return Some((
             Setting::RedisLog,
             "`--appendonly yes`, with which Redis ignores its dump.rdb, and may start empty".into(),
         ));
     }
     Some((Setting::PostgresDirectory, other_directory(mount, before, after)?))
-}
-
-/// Returns the last value of an option in the command, which may be the script of a shell.
-fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
-    let parts = spec.command.iter().chain(&spec.args).flat_map(|word| word.split_whitespace());
-    let words = Vec::from_iter(parts.map(|word| word.trim_matches(['"', '\'', ';'])));
-    words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
-}
-
-fn has_log(spec: &ServiceSpec) -> bool {
-    option(spec, "--appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"))
 }
 
 /// Describes the directory that PostgreSQL gets in place of one in this mount; `None` if that stays, or may stay.
@@ -74,7 +61,9 @@ fn is_official(path: &Path) -> bool {
 
 /// Whether two specs give their program the same mounts, and the same files in them.
 pub fn is_same(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    one.mounts == other.mounts && one.env.get(VARIABLE) == other.env.get(VARIABLE) && has_log(one) == has_log(other)
+    one.mounts == other.mounts
+        && one.env.get(VARIABLE) == other.env.get(VARIABLE)
+        && redis::has_log(one) == redis::has_log(other)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.cluster import Cluster, docker_cluster
+from support.cluster import WORKERS, Cluster, docker_cluster
 from support.programs import expect, run
 from support.restic import PASSWORD
 from support.waiting import wait_until
@@ -127,6 +127,13 @@ def test_a_dump_does_not_replace_the_log_that_a_server_reads(cluster: Cluster, d
     expect(cluster.refusal("volume", "restore", "keys", "--force"), "no append-only file")
     cluster.goatctl("volume", "backup", "keys", "--pause")
     cluster.goatctl("volume", "restore", "keys", "--force", "--monitor", "0")
+
+
+def test_a_dump_is_not_imported_for_a_server_with_a_log_on_another_node(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("redis", ": redis-server --appendonly yes", "--mount", "keys:/data")
+    other = next(worker for worker in WORKERS if worker != cluster.node_of("keys"))
+    (directory / "dump.rdb").write_text("keys")
+    expect(cluster.refusal("volume", "import", "keys", directory, "--to", other, "--force"), "no append-only file")
 
 
 def test_a_dump_does_not_move_to_a_disk_without_room_for_the_next(cluster: Cluster) -> None:

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Machine, blocking, mebibytes};
@@ -20,14 +21,21 @@ fn has_log(dir: &Path) -> bool {
     entries(dir.to_owned()).any(|path| is_log(path.clone()) || (!path.is_symlink() && entries(path).any(is_log)))
 }
 
-/// Fails if a running server would look for an append-only file, and the files in `staged` have only a dump.
-pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
+/// Fails if a server would look for an append-only file, and the files in `staged` have only a dump.
+pub(super) async fn check_are_read(
+    machine: &Machine,
+    order: &TransferOrder,
+    name: &str,
+    staged: &Path,
+) -> Result<(), Error> {
     let users = machine.volumes().users_of(name).await?;
     let (name, staged) = (name.to_owned(), staged.to_owned());
+    // The server may be on another node, or have no task now.
+    let declared = order.needs_redis_log.then(|| staged.clone());
     blocking(move || {
         let servers = Server::all_in(&users)?;
-        let mut dirs = servers.iter().filter(|it| it.has_log).filter_map(|it| Some(staged.join(it.part_of(&name)?)));
-        if !dirs.any(|dir| dump_bytes(&dir).is_some() && !has_log(&dir)) {
+        let dirs = servers.iter().filter(|it| it.has_log).filter_map(|it| Some(staged.join(it.part_of(&name)?)));
+        if !dirs.chain(declared).any(|dir| dump_bytes(&dir).is_some() && !has_log(&dir)) {
             return Ok(());
         }
         Err(Error::permanent(format!(

@@ -156,13 +156,13 @@ pub(super) async fn warn_of_undeletable(job: &Job<'_>, name: &str) -> Result<(),
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
     let staged = Staged::open(job, 0).await?;
     mapped_owners::check(job, name, &staged.dir).await?;
+    redis_files::check_are_read(job.machine, order, name, &staged.dir).await?;
     if job.machine.volumes().find_volume(name).await?.is_some() {
         staged.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;
         // A container may have started while the files arrived.
         job.machine.check_users(name, |_| true).await?;
         image_volumes::check(job.machine, order, name).await?;
-        redis_files::check_are_read(job.machine, name, &staged.dir).await?;
         stopped_tasks::check_before_replacement(job, order, name).await?;
         job.pin(name).await;
     }

@@ -1,13 +1,14 @@
 //! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::volumes::transfers` decides.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::VolumeBackups;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::volume::may_be_named;
-use goat_core::model::{LifeId, Mode, NodeId, PullPolicy, TaskState, Volume};
+use goat_core::model::{LifeId, Mode, NodeId, PullPolicy, TaskState, Volume, redis};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::groups::slots_moving;
@@ -166,6 +167,15 @@ fn restore_order(state: &State, backup: &BackupReference, environment: Vec<Strin
     }
 }
 
+fn needs_redis_log(state: &State, name: &str) -> bool {
+    let mut specs =
+        state.services_mounting(name).filter(|it| !it.removed).map(|it| &*it.spec).filter(|spec| redis::has_log(spec));
+    specs.any(|spec| {
+        let mut whole = spec.mounts.iter().filter(|mount| mount.subpath.is_empty() && may_be_named(mount, spec, name));
+        whole.any(|mount| redis::dir(spec) == Path::new(&mount.target))
+    })
+}
+
 fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
     let mut order = v1::TransferOrder {
         id: row.id.to_string(),
@@ -215,6 +225,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     }
     if matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }) {
         order.subpaths = subpaths(&state, &row.volumes[0]);
+        order.needs_redis_log = needs_redis_log(&state, &row.volumes[0]);
     }
     order.work = Some(match &row.work {
         TransferWork::Import { overwrites } => {

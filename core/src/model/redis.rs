@@ -1,0 +1,25 @@
+//! Reads the options about the files of Redis from the command of a service.
+
+use std::path::Path;
+
+use super::ServiceSpec;
+
+/// The directory of the official image.
+const DEFAULT_DIR: &str = "/data";
+
+/// Returns the directory that a Redis with this spec has in its container.
+pub fn dir(spec: &ServiceSpec) -> &Path {
+    Path::new(option(spec, "--dir").unwrap_or(DEFAULT_DIR))
+}
+
+/// Whether the command turns on the append-only file, which Redis then reads in place of its dump.
+pub fn has_log(spec: &ServiceSpec) -> bool {
+    option(spec, "--appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"))
+}
+
+/// Returns the last value of an option in the command, which may be the script of a shell.
+fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+    let parts = spec.command.iter().chain(&spec.args).flat_map(|word| word.split_whitespace());
+    let words = Vec::from_iter(parts.map(|word| word.trim_matches(['"', '\'', ';'])));
+    words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+}
