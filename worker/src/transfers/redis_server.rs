@@ -21,7 +21,8 @@ use crate::runtime::docker::container_processes;
 const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 /// Main programs that do nothing for their children on a stop signal, unless they have a trap.
 const DEAF_PROGRAMS: [&str; 7] = ["sh", "ash", "bash", "dash", "busybox", "sleep", "tail"];
-const DOCKER_INIT: &str = "docker-init";
+/// These pass the signal on to their child, and end with it.
+const INITS: [&str; 5] = ["docker-init", "tini", "tini-static", "dumb-init", "catatonit"];
 
 #[derive(Debug)]
 pub(super) struct Server<'a> {
@@ -73,7 +74,7 @@ impl<'a> Server<'a> {
         let depth = |status: &Status| status.nspid.as_ref().map_or(0, Vec::len);
         let parents = std::iter::successors(status_of(own.ppid), |it| status_of(it.ppid));
         let in_container = parents.take_while(|it| depth(own) > 1 && depth(it) == depth(own));
-        let main = in_container.filter(|it| it.name != DOCKER_INIT).last()?;
+        let main = in_container.filter(|it| !INITS.contains(&it.name.as_str())).last()?;
         let has_trap = main.sigcgt & (1 << (Signal::TERM.as_raw() - 1)) != 0;
         // The process of a script has the name of that file.
         let program = std::fs::read_link(format!("/proc/{}/exe", main.pid)).ok()?;
