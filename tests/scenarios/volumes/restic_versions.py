@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 from support.cluster import Cluster, docker_cluster
 from support.programs import expect
-from support.restic import PASSWORD, restic
+from support.restic import PASSWORD, installed, restic
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
 
@@ -45,3 +45,18 @@ def test_a_restic_that_is_too_old_is_named_and_stops_nothing(cluster: Cluster, d
     expect(cluster.refusal(*backup(directory / "store")), "restic 0.12.1 is older than 0.14", "upgrade it on the node")
     assert [row["id"] for row in cluster.running("db")] == [task["id"]]
     assert not (directory / "store/config").exists()
+
+
+def test_an_older_restic_keeps_the_good_backup_before_the_small_ones_of_a_newer_one(cluster: Cluster, directory: Path) -> None:
+    store = directory / "store"
+    (directory / "hook").write_text(f'exec {installed("restic")} "$@"')
+    (cluster.files("data") / "large").write_bytes(os.urandom(2 << 20))
+    cluster.goatctl("volume", "backup", "data", "--pause", "--keep-last", 2, "--store", store, "--password-secret", "password")
+    (good,) = cluster.read("volume", "backups", "data")
+    (cluster.files("data") / "large").unlink()
+    for _ in range(3):
+        cluster.goatctl("volume", "backup", "data")
+    (directory / "hook").write_text("")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "far smaller")
+    cluster.goatctl("volume", "backup", "data")
+    assert good["id"] in [row["id"] for row in cluster.read("volume", "backups", "data")]

@@ -64,6 +64,8 @@ const READ_BACK_STALL: Duration = Duration::from_secs(600);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of backups whose size is computed, of those for which the store has none. Each takes a call of restic.
 const MEASURED_BACKUPS: usize = 3;
+/// The same before a restore or a deletion, for backups that have a life. A restic before 0.17 cannot read the sizes of a later one.
+const MEASURED_FOR_DECISION: usize = 50;
 /// The part of a store that is read before old backups are deleted. restic chooses its files at random.
 const READ_BACK_BYTES: u64 = 512 << 20;
 /// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
@@ -296,8 +298,19 @@ impl<'a> Restic<'a> {
     /// Computes the newest sizes that are missing. The last good backup needs one however many small ones follow it.
     /// Continues after an error, and returns the first: a small backup may then pass for a good one.
     pub async fn measure(&self, snapshots: &mut [Snapshot]) -> Option<Error> {
+        let unmeasured = snapshots.iter().filter(|it| it.size_bytes().is_none() && it.has_life());
+        let count = unmeasured.count().clamp(MEASURED_BACKUPS, MEASURED_FOR_DECISION);
+        self.measure_newest(snapshots, count).await
+    }
+
+    /// Computes fewer sizes, for a list that a user waits for.
+    pub async fn measure_for_list(&self, snapshots: &mut [Snapshot]) {
+        self.measure_newest(snapshots, MEASURED_BACKUPS).await;
+    }
+
+    async fn measure_newest(&self, snapshots: &mut [Snapshot], count: usize) -> Option<Error> {
         let mut first_error = None;
-        for snapshot in snapshots.iter_mut().rev().filter(|it| it.size_bytes().is_none()).take(MEASURED_BACKUPS) {
+        for snapshot in snapshots.iter_mut().rev().filter(|it| it.size_bytes().is_none()).take(count) {
             match self.size_of(&snapshot.id).await {
                 Ok(bytes) => snapshot.measured_bytes = Some(bytes),
                 Err(error) => {

@@ -163,6 +163,11 @@ impl Snapshot {
         self.value(SIZE_TAG).parse().ok().or(self.summary.as_ref().and_then(|summary| summary.total_bytes_processed))
     }
 
+    /// Released agents have recorded neither a life nor a size.
+    pub fn has_life(&self) -> bool {
+        !self.value(LIFE_TAG).is_empty()
+    }
+
     pub fn size_bytes(&self) -> Option<u64> {
         self.recorded_bytes().or(self.measured_bytes)
     }
