@@ -6,13 +6,7 @@ use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Machine, blocking, mebibytes};
-use super::redis_server::Server;
-
-/// Returns the size of the largest dump in a directory.
-pub(super) fn dump_bytes(dir: &Path) -> Option<u64> {
-    let dumps = dir.read_dir().ok()?.flatten().filter(|file| file.path().extension().is_some_and(|it| it == "rdb"));
-    dumps.filter_map(|file| Some(file.metadata().ok()?.len())).max()
-}
+use super::redis_server::{Server, dump_bytes};
 
 /// Whether a directory has an append-only file. From version 7 on, that is in a directory of its own.
 fn has_log(dir: &Path) -> bool {
