@@ -57,6 +57,6 @@ def test_an_older_restic_keeps_the_good_backup_before_the_small_ones_of_a_newer_
     for _ in range(3):
         cluster.goatctl("volume", "backup", "data")
     (directory / "hook").write_text("")
-    expect(cluster.refusal("volume", "restore", "data", "--force"), "far smaller")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "has only 4 B", "has 2.0 MiB")
     cluster.goatctl("volume", "backup", "data")
     assert good["id"] in [row["id"] for row in cluster.read("volume", "backups", "data")]
