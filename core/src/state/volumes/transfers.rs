@@ -326,7 +326,7 @@ fn switch_node(apply: &mut Apply<'_>, name: &str, node: NodeId, has_other_data: 
 fn has_marked(state: &State, name: &str, node: NodeId) -> bool {
     state.format() >= LIVES_FORMAT
         && state.node(node).is_some_and(|node| node.has_agent_of(LIVES_FORMAT))
-        && state.transfer_of(name).is_some_and(|row| row.node == node)
+        && state.transfer_of(name).is_some_and(|row| row.node == node && row.work.kind().properties().places_volumes)
 }
 
 /// Whether a copy that was filled in place stands for one whose node does not respond. A global service may have created it empty.
