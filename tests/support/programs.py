@@ -2,10 +2,11 @@
 
 import contextlib
 import os
+import re
 import shlex
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -87,3 +88,7 @@ def temporary_directory() -> Iterator[Path]:
     """Provides a directory whose path, unlike that of pytest's `tmp_path`, is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="goat-scenario-") as path:
         yield Path(path).resolve()
+
+
+def libraries_of(programs: Sequence[Path]) -> set[Path]:
+    return {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *programs))}

@@ -7,7 +7,6 @@ import collections
 import contextlib
 import itertools
 import random
-import re
 import shutil
 import time
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import attempt, run
+from support.programs import attempt, libraries_of, run
 from support.repeating import repeated
 from support.restic import PASSWORD, installed, seaweedfs
 from support.waiting import wait_until
@@ -58,10 +57,9 @@ def query(cluster: Cluster, sql: str) -> str:
 
 def start_server(cluster: Cluster) -> None:
     programs = [POSTGRES / "postgres", POSTGRES / "initdb", Path("/usr/bin/flock")]
-    libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *programs))}
     modules = [*(POSTGRES.parent / "lib").glob("*.so")]
     shared = [Path(path) for path in ("/usr/share/postgresql", "/usr/share/zoneinfo", "/etc/passwd")]
-    cluster.add_image(IMAGE, [*programs, *libraries, *modules, *shared])
+    cluster.add_image(IMAGE, [*programs, *libraries_of(programs), *modules, *shared])
     (cluster.root / "witness").mkdir()
     (cluster.root / "witness").chmod(0o777)
     cluster.create_container_service("owner", "chown 65534 /data", "--mount", "pg:/data")

@@ -9,9 +9,10 @@ from unittest import mock
 
 import pytest
 from support.cluster import Cluster, docker_cluster
-from support.programs import expect, run, temporary_directory
+from support.programs import expect, temporary_directory
 from support.repeating import repeated
 from support.restic import PASSWORD, installed
+from support.small_disk import disk_of, fill, small_disk
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
@@ -30,11 +31,8 @@ def shared_cluster(programs: Path) -> Iterator[Cluster]:
         (tools / "restic").symlink_to(installed("restic"))
         with mock.patch.dict(os.environ, PATH=f"{tools}:{os.environ['PATH']}"), docker_cluster(programs) as cluster:
             cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
-            run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "small", disk_of(cluster))
-            try:
+            with small_disk(cluster, f"size={DISK_BYTES}"):
                 yield cluster
-            finally:
-                run("umount", "--lazy", disk_of(cluster))
 
 
 @pytest.fixture
@@ -46,14 +44,8 @@ def cluster(shared_cluster: Cluster) -> Cluster:
     return shared_cluster
 
 
-def disk_of(cluster: Cluster) -> Path:
-    return cluster.daemon_of("w1") / "root/volumes"
-
-
 def leave(cluster: Cluster, free_bytes: int) -> None:
-    disk = shutil.disk_usage(disk_of(cluster))
-    assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
-    run("fallocate", "--length", disk.free - free_bytes, disk_of(cluster) / "filler")
+    fill(disk_of(cluster) / "filler", DISK_BYTES, free_bytes)
 
 
 @contextlib.contextmanager

@@ -1,15 +1,15 @@
 """Redis saves its keys as it stops, and reads them as it starts. A transfer is refused if either would fail."""
 
 import os
-import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import expect, run
+from support.programs import expect, libraries_of
 from support.restic import PASSWORD
+from support.small_disk import disk_of, fill, small_disk
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic", "redis-cli", "redis-check-rdb")]
@@ -27,16 +27,12 @@ def shared_cluster(programs: Path) -> Iterator[Cluster]:
         cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
         # Debian's redis-server is a link to the first program.
         files = [Path("/usr/bin/redis-check-rdb"), Path("/usr/bin/redis-cli")]
-        libraries = {Path(path) for path in re.findall(r"(/\S+) \(0x", run("ldd", *files))}
         script = cluster.root / "start.sh"
         script.write_text('#!/bin/sh\n"$@"\necho ended\n')
         script.chmod(0o755)
-        cluster.add_image("redis:1", [*files, *libraries, script])
-        run("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},nr_inodes={INODES}", "small", disk_of(cluster))
-        try:
+        cluster.add_image("redis:1", [*files, *libraries_of(files), script])
+        with small_disk(cluster, f"size={DISK_BYTES},nr_inodes={INODES}"):
             yield cluster
-        finally:
-            run("umount", "--lazy", disk_of(cluster))
 
 
 @pytest.fixture
@@ -44,10 +40,6 @@ def cluster(shared_cluster: Cluster) -> Cluster:
     shutil.rmtree(filler_of(shared_cluster), ignore_errors=True)
     filler_of(shared_cluster).mkdir()
     return shared_cluster.reset()
-
-
-def disk_of(cluster: Cluster) -> Path:
-    return cluster.daemon_of("w1") / "root/volumes"
 
 
 def filler_of(cluster: Cluster) -> Path:
@@ -66,9 +58,7 @@ def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
 
 
 def take_space(cluster: Cluster, free_bytes: int = 64 << 10) -> None:
-    disk = shutil.disk_usage(disk_of(cluster))
-    assert disk.total == DISK_BYTES, "the machine's own disk must not be filled"
-    run("fallocate", "--length", disk.free - free_bytes, filler_of(cluster) / "file")
+    fill(filler_of(cluster) / "file", DISK_BYTES, free_bytes)
 
 
 def take_inodes(cluster: Cluster) -> None:
