@@ -149,7 +149,7 @@ pub enum Command {
     },
     /// Add latency, loss or a bandwidth limit to links between members
     Link(LinkArgs),
-    /// Slow down every fsync of a manager; requires `up --slow-disks`
+    /// Slow down every fsync of a member; requires `up --slow-disks`
     SlowDisk(SlowDiskArgs),
     /// Cut all links of a member, like an unplugged cable
     Isolate {

@@ -81,7 +81,7 @@ fn link_limits_and_disk_delays_are_applied_and_removed() {
     assert!(!cluster.testcluster("status").contains("link"));
     cluster.try_testcluster("link m1 m1").exits(2, "there is no link between m1 and m1");
     cluster.try_testcluster("link m1 m2 --rate fast").exits(2, "kbit, mbit or gbit");
-    cluster.try_testcluster("slow-disk w1 1ms").exits(2, "only the disks of managers");
+    cluster.try_testcluster("slow-disk w9 1ms").exits(2, "w9");
     cluster.try_testcluster("slow-disk m1 11s").exits(2, "exceeds the maximum of 10000 ms");
     cluster.testcluster("down");
     assert_eq!(left_over(&cluster.dir), Vec::<String>::new());

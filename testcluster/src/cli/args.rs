@@ -30,7 +30,7 @@ pub struct UpArgs {
     /// Keep containers running when those daemons stop
     #[arg(long, requires = "daemons")]
     pub live_restore: bool,
-    /// Allow the managers' disks to be slowed down (`testcluster slow-disk`), by preloading a library
+    /// Allow the members' disks to be slowed down (`testcluster slow-disk`), by preloading a library
     #[arg(long)]
     pub slow_disks: bool,
     /// OTLP collector for the traces of traced requests, such as http://127.0.0.1:4317
@@ -95,8 +95,8 @@ impl LinkArgs {
     after_help = "Examples:\n  testcluster slow-disk managers 50ms\n  testcluster slow-disk m1 0ms    # remove the limits"
 )]
 pub struct SlowDiskArgs {
-    /// Manager names separated by commas (m1,m2), or: managers, leader, follower
-    pub managers: String,
+    /// Member names separated by commas (m1,w2), or: managers, workers, leader, follower
+    pub members: String,
     /// Additional duration of each fsync, for example 90ms; 0ms removes it
     #[arg(value_parser = humantime::parse_duration)]
     pub delay: Duration,

@@ -139,11 +139,11 @@ async fn slow_down(control: &ControlClient, command: Command) -> Result<(), Erro
             print_line(&format!("{links} links: {shape}"));
         }
         Command::SlowDisk(args) => {
-            let managers = ends(control, &args.managers).await?;
-            control.slow_disks(&managers, args.delay).await?;
+            let members = ends(control, &args.members).await?;
+            control.slow_disks(&members, args.delay).await?;
             print_line(&format!(
                 "each fsync of {} takes {} ms longer",
-                managers.join(", "),
+                members.join(", "),
                 args.delay.as_secs_f64() * 1e3
             ));
         }

@@ -98,7 +98,7 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// Links that are cut or shaped.
     pub links: Vec<String>,
-    /// Managers with slow disks.
+    /// Members with slow disks.
     #[serde(default)]
     pub disks: Vec<String>,
     /// Process id of the supervisor.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::layout::{self, Layout, Member};
+use super::layout::{self, Layout};
 use super::network_proxy::LinkRule;
 use super::network_proxy::shape::Shape;
 use super::options::Options;
@@ -11,15 +11,15 @@ use crate::Error;
 
 const PRELOAD: &str = "LD_PRELOAD";
 
-/// Configures every manager to load the library that slows disks down, if the options ask for it.
+/// Configures every member to load the library that slows disks down, if the options ask for it.
 pub(super) fn prepare_disks(layout: &Layout, options: &mut Options) -> Result<(), Error> {
     if !options.slow_disks {
         return Ok(());
     }
-    for manager in layout.all_managers() {
-        let env = options.env.entry(manager.name()).or_default();
+    for member in layout.members() {
+        let env = options.env.entry(member.name()).or_default();
         let preloaded = env.iter().position(|(name, _)| name == PRELOAD).map(|at| env.remove(at).1);
-        env.extend(slow_disk::prepare(layout, &options.binaries, manager, preloaded.as_deref())?);
+        env.extend(slow_disk::prepare(layout, &options.binaries, member, preloaded.as_deref())?);
     }
     Ok(())
 }
@@ -60,18 +60,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Slows down every fsync of a manager by `delay`; zero removes the delay.
+    /// Slows down every fsync of a member by `delay`; zero removes the delay.
     pub fn slow_disk(&self, name: &str, delay: Duration) -> Result<(), Error> {
-        let manager = self.layout.find(name)?;
-        if !matches!(manager, Member::Manager(_)) {
-            return Err(Error::usage(format!("{name} is a worker; only the disks of managers can be slowed down")));
-        }
+        let member = self.layout.find(name)?;
         if !self.options.slow_disks {
             return Err(Error::usage(
                 "this cluster was started without slow disks; start it again with `testcluster up --slow-disks`",
             ));
         }
-        slow_disk::set(&self.layout, manager, delay)
+        slow_disk::set(&self.layout, member, delay)
     }
 
     /// Removes all cuts, traffic shapes and disk delays.
@@ -83,14 +80,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// Describes the managers whose disks are slowed down: `m1: 90 ms`.
+    /// Describes the members whose disks are slowed down: `m1: 90 ms`.
     pub fn slow_disks(&self) -> Vec<String> {
         if !self.options.slow_disks {
             return Vec::new();
         }
-        let slow = self.layout.all_managers().filter_map(|manager| {
-            let delay = slow_disk::get(&self.layout, manager).filter(|delay| !delay.is_zero())?;
-            Some(format!("{}: {} ms", manager.name(), delay.as_secs_f64() * 1e3))
+        let slow = self.layout.members().filter_map(|member| {
+            let delay = slow_disk::get(&self.layout, member).filter(|delay| !delay.is_zero())?;
+            Some(format!("{}: {} ms", member.name(), delay.as_secs_f64() * 1e3))
         });
         slow.collect()
     }

@@ -8,7 +8,7 @@
 //! | `control.sock` | the supervisor's control socket (`control`); `m1.sock ...` and `docker/` are for the Docker API |
 //! | `m1/ w1/ ...` | data directories |
 //! | `m1.img ...` | file systems for the managers' data, if a drill simulates power loss |
-//! | `disks/m1 ...` | disk delays of the managers (`slow_disk`) |
+//! | `disks/m1 ...` | disk delays of the members (`slow_disk`) |
 //! | `d1/ ...` | the workers' own Docker daemons, if they have them |
 //! | `client.pem` | client credentials for goatctl and this program |
 //! | `logs/m1.log ...` | output of the processes |

@@ -1,6 +1,6 @@
-//! Simulates slow disks: a preloaded library delays every sync of a manager.
+//! Simulates slow disks: a preloaded library delays every sync of a member.
 //!
-//! Each manager has a file of eight bytes with the current delay, so that it can be changed while the manager runs.
+//! Each member has a file of eight bytes with the current delay, so that it can be changed while the member runs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,8 +14,8 @@ pub const DIR: &str = "disks";
 /// Longer delays would make members appear dead with any settings.
 pub const MAX_DELAY: Duration = Duration::from_secs(10);
 
-fn delay_file(layout: &Layout, manager: Member) -> PathBuf {
-    layout.dir.join(DIR).join(manager.name())
+fn delay_file(layout: &Layout, member: Member) -> PathBuf {
+    layout.dir.join(DIR).join(member.name())
 }
 
 /// Returns the path of the library, which cargo builds next to the other programs.
@@ -30,25 +30,25 @@ pub fn library(binaries: &Path) -> Result<PathBuf, Error> {
     )))
 }
 
-/// Creates the delay file of a manager, without a delay. Returns the environment variables that load the library.
+/// Creates the delay file of a member, without a delay. Returns the environment variables that load the library.
 /// `preloaded` is loaded before it.
 pub fn prepare(
     layout: &Layout,
     binaries: &Path,
-    manager: Member,
+    member: Member,
     preloaded: Option<&str>,
 ) -> Result<Vec<(String, String)>, Error> {
     let library = library(binaries)?.display().to_string();
     let dir = layout.dir.join(DIR);
     std::fs::create_dir_all(&dir).map_err(Error::io("make", &dir))?;
-    set(layout, manager, Duration::ZERO)?;
+    set(layout, member, Duration::ZERO)?;
     let preload = preloaded.map_or_else(|| library.clone(), |others| format!("{others}:{library}"));
-    let file = delay_file(layout, manager).display().to_string();
+    let file = delay_file(layout, member).display().to_string();
     Ok(vec![("LD_PRELOAD".to_owned(), preload), ("SLOW_DISK".to_owned(), file)])
 }
 
-/// Sets the delay of each sync of the manager; zero removes it.
-pub fn set(layout: &Layout, manager: Member, delay: Duration) -> Result<(), Error> {
+/// Sets the delay of each sync of the member; zero removes it.
+pub fn set(layout: &Layout, member: Member, delay: Duration) -> Result<(), Error> {
     if delay > MAX_DELAY {
         return Err(Error::usage(format!(
             "a disk delay of {} ms exceeds the maximum of {} ms",
@@ -57,8 +57,8 @@ pub fn set(layout: &Layout, manager: Member, delay: Duration) -> Result<(), Erro
         )));
     }
     let us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-    let path = delay_file(layout, manager);
-    // Written in place: the manager has it mapped.
+    let path = delay_file(layout, member);
+    // Written in place: the member has it mapped.
     let write = || {
         use std::os::unix::fs::FileExt as _;
         let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
@@ -67,13 +67,13 @@ pub fn set(layout: &Layout, manager: Member, delay: Duration) -> Result<(), Erro
     write().map_err(Error::io("write", &path))
 }
 
-/// Sets the same delay for all managers.
+/// Sets the same delay for all members.
 pub fn set_all(layout: &Layout, delay: Duration) -> Result<(), Error> {
-    layout.all_managers().try_for_each(|manager| set(layout, manager, delay))
+    layout.members().try_for_each(|member| set(layout, member, delay))
 }
 
-/// Returns the delay of each sync of the manager, or `None` if the cluster was started without the library.
-pub fn get(layout: &Layout, manager: Member) -> Option<Duration> {
-    let bytes = std::fs::read(delay_file(layout, manager)).ok()?;
+/// Returns the delay of each sync of the member, or `None` if the cluster was started without the library.
+pub fn get(layout: &Layout, member: Member) -> Option<Duration> {
+    let bytes = std::fs::read(delay_file(layout, member)).ok()?;
     Some(Duration::from_micros(u64::from_ne_bytes(bytes.try_into().ok()?)))
 }

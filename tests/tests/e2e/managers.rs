@@ -1,6 +1,7 @@
 //! Workers during changes of the group of managers.
 
 use goat_tests::cluster::{Cluster, until};
+use serde_json::Value;
 
 #[test]
 fn a_worker_finds_managers_that_joined_during_its_session() {
@@ -43,6 +44,31 @@ fn writes_go_on_if_the_successor_of_a_leader_does_not_take_over() {
     cluster.ok("service scale web 2");
     assert!(cluster.json("status")["term"].as_u64() > before["term"].as_u64(), "no transfer has begun");
     assert!(cluster.list("task ls").iter().any(|known| known["id"] == task), "the task was restarted");
+}
+
+#[test]
+fn leased_tasks_outlast_a_new_leader_on_workers_whose_disks_are_slow_or_take_no_file() {
+    let cluster = Cluster::up_with(3, 2, "--runtime process --slow-disks");
+    cluster.ok("run --name web --replicas 2 --on-disconnect stop --driver process /bin/sleep 1000");
+    let tasks = cluster.running("task ls");
+    let session_file = |worker: &str| cluster.path(&format!("{worker}/session.json"));
+    let saved_term = |worker: &str| {
+        let saved = std::fs::read(session_file(worker)).expect("the worker has had a session");
+        serde_json::from_slice::<Value>(&saved).expect("it is JSON")["term"].clone()
+    };
+    // The new file is written under this name.
+    let obstacle = format!("{}.new", session_file("w2"));
+    std::fs::create_dir(&obstacle).expect("the directory is writable");
+    // One sync takes longer than the leader waits for a lease.
+    cluster.testcluster("slow-disk w1 5s");
+    cluster.ok("operator raft transfer-leader");
+    let term = cluster.json("status")["term"].clone();
+    until("the slow disk has the new term", || saved_term("w1") == term);
+    assert_eq!(cluster.running("task ls"), tasks);
+    assert_ne!(saved_term("w2"), term);
+    std::fs::remove_dir(&obstacle).expect("it is empty");
+    until("the repaired disk has the new term", || saved_term("w2") == term);
+    assert_eq!(cluster.running("task ls"), tasks);
 }
 
 #[test]

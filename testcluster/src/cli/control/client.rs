@@ -125,10 +125,10 @@ impl ControlClient {
         Ok(())
     }
 
-    /// Delays every fsync of the given managers.
-    pub async fn slow_disks(&self, managers: &[String], delay: Duration) -> Result<(), Error> {
+    /// Delays every fsync of the given members.
+    pub async fn slow_disks(&self, members: &[String], delay: Duration) -> Result<(), Error> {
         let delay_us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
-        for name in managers {
+        for name in members {
             self.ask(&ControlRequest::SlowDisk { name: name.clone(), delay_us }).await?;
         }
         Ok(())
