@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use tokio::runtime::{Handle, RuntimeFlavor};
+
 /// The mode of every written file: these files hold keys, or data that could contain secrets.
 const MODE: u32 = 0o600;
 
@@ -31,7 +33,7 @@ pub fn replace(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<
     file.set_permissions(Permissions::from_mode(MODE))?;
     file.write_all(bytes)?;
     if durability == Durability::Machine {
-        file.sync_all()?;
+        sync(&file)?;
     }
     fs::rename(&temporary, path)?;
     if durability == Durability::Machine { sync_parent(path) } else { Ok(()) }
@@ -57,14 +59,14 @@ impl TempFile {
 
     /// Makes the file durable at `path`, and replaces a file that exists there.
     pub fn persist(self, path: &Path) -> io::Result<()> {
-        self.file.sync_all()?;
+        sync(&self.file)?;
         fs::rename(&self.path, path)?;
         sync_parent(path)
     }
 
     /// Makes the file durable at `path`. Fails if a file exists there.
     pub fn persist_new(self, path: &Path) -> io::Result<()> {
-        self.file.sync_all()?;
+        sync(&self.file)?;
         match fs::hard_link(&self.path, path) {
             Ok(()) => drop(self),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
@@ -84,7 +86,14 @@ impl Drop for TempFile {
 
 /// Makes the creations, renames and removals in a directory durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    sync(&File::open(dir)?)
+}
+
+/// A sync can take seconds on a busy disk. If a task calls this, the other tasks of its thread move to another one meanwhile.
+fn sync(file: &File) -> io::Result<()> {
+    let has_other_threads =
+        Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_other_threads { tokio::task::block_in_place(|| file.sync_all()) } else { file.sync_all() }
 }
 
 /// Makes the creation, renaming or removal of a file durable.

@@ -249,6 +249,7 @@ fn start_session(deps: session::SessionDeps) {
             observability::notify_systemd(deps.reconciler.clone(), deps.signals.current_session.subscribe()),
         );
     }
+    tasks.spawn_duty("save-session", deps.node.identity.clone().keep_session_saved());
     tasks.spawn_duty("orphans", session::orphans::run(deps.clone(), session::orphans::CHECK_INTERVAL));
     tasks.spawn_duty("session", session::run(deps));
 }

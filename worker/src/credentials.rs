@@ -89,7 +89,8 @@ pub async fn join(
         convert::parse("cluster_id", &reply.cluster_id).map_err(|status| Error::Refused(status.to_string()))?;
     let credentials = own.into_credentials(&reply.certificate, &reply.authorities)?;
     identity.join(cluster)?;
-    identity.learn_managers(reply.managers)?;
+    identity.learn_managers(reply.managers);
+    identity.save_session()?;
     // Last, since this file marks the directory as joined.
     credentials.save(&path)?;
     Ok((cluster, id))

@@ -90,12 +90,6 @@ impl SessionDeps {
     fn authorities(&self) -> Vec<String> {
         self.connector.credentials().map(|own| own.trusted_cas()).unwrap_or_default()
     }
-
-    fn learn_managers(&self, managers: Vec<String>) {
-        if let Err(error) = self.node.identity.learn_managers(managers) {
-            warn!(%error, "the managers' addresses could not be saved");
-        }
-    }
 }
 
 /// A session that a leader has accepted.
@@ -135,8 +129,6 @@ enum SessionEnd {
     Gap { last: u64, got: u64 },
     #[error("invalid message: {0}")]
     ProtocolError(String),
-    #[error("local error: {0}")]
-    LocalError(String),
     #[error("the agent is stopping")]
     Stopping,
 }

@@ -75,6 +75,7 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
     let reconciler = agent.reconcile(&runtime).await?;
     let address = agent.serve_peers().await?;
     agent.watch_lease();
+    agent.save_sessions();
     let (_inventory, inventory) = watch::channel(inventory(address));
     let deps = session::SessionDeps {
         labels: BTreeMap::new(),
@@ -102,6 +103,17 @@ pub async fn run(options: AgentOptions) -> anyhow::Result<()> {
 }
 
 impl Agent {
+    /// Saves without another thread, which would make a run depend on its timing.
+    fn save_sessions(&self) {
+        let identity = self.identity.clone();
+        self.tasks.spawn("save-session", async move {
+            loop {
+                identity.session_changed().await;
+                identity.save_session().expect("the agent's directory is writable");
+            }
+        });
+    }
+
     /// Starts the reconciler with the tasks that an earlier agent left.
     async fn reconcile(&self, runtime: &Arc<dyn Runtime>) -> anyhow::Result<reconciler::Handle> {
         let root = self.identity.root();

@@ -217,7 +217,7 @@ mod tests {
             "answer-pings",
             serve(listener, peer, lease.clone(), transport, connector.clone(), Default::default()),
         );
-        identity.learn_workers(vec![PeerWorker { node: peer, address: "10.0.0.2:7701".into() }]).expect("saved");
+        identity.learn_workers(vec![PeerWorker { node: peer, address: "10.0.0.2:7701".into() }]);
 
         let mut prober = PeerProber::new(identity, lease, connector);
         assert_eq!(prober.collect_evidence().await, Evidence::None);

@@ -5,7 +5,7 @@
 //! | `lock` | locked by the running agent | never |
 //! | `node.json` | node id, cluster id | once, and again when the worker first joins |
 //! | `place.json` | where the directory was when managers accepted this worker | when that changes |
-//! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers | on each change, synced |
+//! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers | soon after each change, synced |
 //! | `lease.json` | the lease's deadline and the machine's boot | with each grant, unsynced |
 //! | `relayed-to` | the leader that only a relay has reached | with each session, unsynced |
 //! | `fence/ID.json` | running leased tasks, for the watchdog (`fence`) | before each start, unsynced |
@@ -19,6 +19,7 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::{ClusterId, NodeId};
@@ -27,10 +28,16 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tracing::warn;
 
 use super::durable;
 
 const NODE_FILE: &str = "node.json";
+const SESSION_FILE: &str = "session.json";
+
+/// Interval of attempts to save the session's file on a disk that refuses it.
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The watchdog locks the file for a moment when it checks whether an agent is running.
 const LOCK_TRIES: u32 = 30;
@@ -98,13 +105,19 @@ pub(crate) fn read_cluster(root: &Path) -> Option<ClusterId> {
     durable::read::<NodeFile>(&root.join(NODE_FILE)).ok()??.cluster_id
 }
 
-/// The open data directory. Methods that change something write it to disk before they return. They block for that time
-/// (usually well below a millisecond), but are called rarely.
+/// The open data directory.
+///
+/// Terms and addresses change while a lease runs out, so they take effect in memory and are saved afterwards: a slow or full disk
+/// must not end leased tasks. An agent that has lost its last term is still safe, since a leader needs a quorum to accept a worker
+/// and to grant a lease. Other changes come before the first lease, and block until they are on disk.
 #[derive(Debug)]
 pub struct Identity {
     root: PathBuf,
     place: DirectoryLocation,
     state: Mutex<State>,
+    /// The contents of the session's file. Locked while that is written.
+    saved_session: Mutex<SessionFile>,
+    session_changed: Notify,
     _lock: Flock<File>,
 }
 
@@ -123,10 +136,16 @@ impl Identity {
                 node
             }
         };
-        let session = durable::read(&root.join("session.json"))?.unwrap_or_default();
+        let session: SessionFile = durable::read(&root.join(SESSION_FILE))?.unwrap_or_default();
         let accepted_place = durable::read(&root.join("place.json"))?;
-        let state = Mutex::new(State { node, session, accepted_place });
-        Ok(Self { root: root.to_owned(), place: DirectoryLocation::of(root)?, state, _lock: lock })
+        Ok(Self {
+            root: root.to_owned(),
+            place: DirectoryLocation::of(root)?,
+            saved_session: Mutex::new(session.clone()),
+            state: Mutex::new(State { node, session, accepted_place }),
+            session_changed: Notify::new(),
+            _lock: lock,
+        })
     }
 
     /// Returns the file without which the directory is no longer this node's.
@@ -185,15 +204,14 @@ impl Identity {
     }
 
     /// Accepts a message of `term` on a connection that was opened while `authorities` were trusted. Returns `false` if
-    /// a higher term was accepted before. A new highest term is saved before this returns.
-    pub fn accept_term(&self, term: u64, authorities: &[String]) -> Result<bool, Error> {
-        let mut state = self.state.lock();
-        if term > state.session.highest_term(authorities) {
-            let session = SessionFile { term, authorities: authorities.to_vec(), ..state.session.clone() };
-            durable::write(&self.root.join("session.json"), &session)?;
-            state.session = session;
+    /// a higher term was accepted before.
+    pub fn accept_term(&self, term: u64, authorities: &[String]) -> bool {
+        let session = &mut self.state.lock().session;
+        if term > session.highest_term(authorities) {
+            (session.term, session.authorities) = (term, authorities.to_vec());
+            self.session_changed.notify_one();
         }
-        Ok(term == state.session.highest_term(authorities))
+        term == session.highest_term(authorities)
     }
 
     /// The managers' addresses that were received from managers.
@@ -201,18 +219,14 @@ impl Identity {
         self.state.lock().session.managers.clone()
     }
 
-    /// Stores the managers' addresses, in memory even if they cannot be saved.
-    pub fn learn_managers(&self, mut managers: Vec<String>) -> Result<(), Error> {
+    /// Replaces the managers' addresses, unless the list is empty.
+    pub fn learn_managers(&self, mut managers: Vec<String>) {
         managers.sort();
         managers.dedup();
-        let mut state = self.state.lock();
-        if !managers.is_empty() && managers != state.session.managers {
-            // The memory is updated first: even with a full disk the worker must not look for managers at old
-            // addresses.
-            state.session.managers = managers;
-            durable::write(&self.root.join("session.json"), &state.session)?;
+        if !managers.is_empty() {
+            self.state.lock().session.managers = managers;
+            self.session_changed.notify_one();
         }
-        Ok(())
     }
 
     /// The other workers that managers have named.
@@ -220,15 +234,44 @@ impl Identity {
         self.state.lock().session.workers.clone()
     }
 
-    /// Replaces and saves the list of other workers.
-    pub fn learn_workers(&self, workers: Vec<PeerWorker>) -> Result<(), Error> {
-        let mut state = self.state.lock();
-        if workers != state.session.workers {
-            let session = SessionFile { workers, ..state.session.clone() };
-            durable::write(&self.root.join("session.json"), &session)?;
-            state.session = session;
+    /// Replaces the list of other workers.
+    pub fn learn_workers(&self, workers: Vec<PeerWorker>) {
+        self.state.lock().session.workers = workers;
+        self.session_changed.notify_one();
+    }
+
+    /// Returns when the term or the addresses may have changed since the last call. For one caller.
+    pub async fn session_changed(&self) {
+        self.session_changed.notified().await;
+    }
+
+    /// Writes the term and the addresses if they have changed. Blocks.
+    pub fn save_session(&self) -> Result<(), Error> {
+        let mut saved = self.saved_session.lock();
+        let session = self.state.lock().session.clone();
+        if session != *saved {
+            durable::write(&self.root.join(SESSION_FILE), &session)?;
+            *saved = session;
         }
         Ok(())
+    }
+
+    /// Saves each change of the term and the addresses; never returns.
+    pub async fn keep_session_saved(self: Arc<Self>) {
+        let mut has_failed = false;
+        loop {
+            if has_failed {
+                tokio::time::sleep(SAVE_RETRY_INTERVAL).await;
+            } else {
+                self.session_changed().await;
+            }
+            let identity = self.clone();
+            let error = tokio::task::spawn_blocking(move || identity.save_session()).await.ok().and_then(Result::err);
+            if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+                warn!(%error, "the term and the addresses of members could not be saved; trying again");
+            }
+            has_failed = error.is_some();
+        }
     }
 }
 
@@ -288,13 +331,14 @@ mod tests {
         let first = Identity::open(dir.path()).expect("opened");
         let (node, cluster) = (first.node_id(), ClusterId::from_bits(7));
         first.join(cluster).expect("joined");
-        assert!(first.accept_term(5, &[]).expect("written"));
-        first.learn_managers(vec!["b:1".into(), "a:1".into(), "a:1".into()]).expect("written");
+        assert!(first.accept_term(5, &[]));
+        first.learn_managers(vec!["b:1".into(), "a:1".into(), "a:1".into()]);
+        first.save_session().expect("written");
         drop(first);
         let again = Identity::open(dir.path()).expect("opened again");
         assert_eq!((again.node_id(), again.cluster_id(), again.term(&[])), (node, Some(cluster), 5));
         assert_eq!(again.managers(), ["a:1", "b:1"]);
-        assert!(!again.accept_term(4, &[]).expect("no error"));
+        assert!(!again.accept_term(4, &[]));
     }
 
     #[test]
@@ -302,11 +346,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let identity = Identity::open(dir.path()).expect("opened");
         let (old, new) = (["old".to_owned()], ["new".to_owned()]);
-        assert!(identity.accept_term(u64::MAX, &old).expect("written"));
-        assert!(!identity.accept_term(7, &old).expect("no error"));
+        assert!(identity.accept_term(u64::MAX, &old));
+        assert!(!identity.accept_term(7, &old));
         assert_eq!(identity.term(&new), 0);
-        assert!(identity.accept_term(7, &new).expect("written"));
-        assert!(!identity.accept_term(6, &new).expect("no error"));
+        assert!(identity.accept_term(7, &new));
+        assert!(!identity.accept_term(6, &new));
     }
 
     #[test]

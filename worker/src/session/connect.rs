@@ -231,7 +231,7 @@ impl Dialer {
                 Err(RegistrationError::Stopping) => return Err(RoundEnd::Stopping),
                 Err(RegistrationError::Removed) => return Err(RoundEnd::Removed),
                 Err(RegistrationError::Redirect(redirect)) => {
-                    deps.learn_managers(redirect.managers);
+                    deps.node.identity.learn_managers(redirect.managers);
                     let leader = redirect.leader_address;
                     let is_queued = queue.contains(&leader);
                     queue.retain(|address| *address != leader);

@@ -149,13 +149,13 @@ fn accept_welcome(
     let rejected = |problem: String| RegistrationError::Rejected(format!("{address}: {problem}"));
     let cluster = convert::parse("cluster_id", &welcome.cluster_id).map_err(|error| rejected(error.to_string()))?;
     identity.join(cluster).map_err(|error| rejected(error.to_string()))?;
-    if !identity.accept_term(term, authorities).map_err(|error| rejected(error.to_string()))? {
+    if !identity.accept_term(term, authorities) {
         return Err(RegistrationError::NoLeader);
     }
     if let Err(error) = identity.confirm_place() {
         warn!(%error, "the place of the data directory could not be saved");
     }
-    deps.learn_managers(welcome.managers.clone());
+    identity.learn_managers(welcome.managers.clone());
     deps.lease.set_scale(welcome.lease_scale);
     deps.lease.set_heartbeat_interval(welcome.heartbeat_interval_ms.into());
     Ok(())

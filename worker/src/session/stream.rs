@@ -12,7 +12,7 @@ use goat_system::clock;
 use goat_system::task_set::TaskSet;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::assignments::AssignmentAssembler;
 use super::direct_route::{DirectRoute, QUICK};
@@ -241,22 +241,18 @@ impl Session<'_> {
     }
 
     fn check_term(&self, term: u64) -> Result<(), SessionEnd> {
-        match self.deps.node.identity.accept_term(term, &self.authorities) {
-            Ok(true) => Ok(()),
-            Ok(false) => {
-                Err(SessionEnd::StaleTerm { got: term, highest: self.deps.node.identity.term(&self.authorities) })
-            }
-            Err(error) => Err(SessionEnd::LocalError(error.to_string())),
+        let identity = &self.deps.node.identity;
+        if identity.accept_term(term, &self.authorities) {
+            return Ok(());
         }
+        Err(SessionEnd::StaleTerm { got: term, highest: identity.term(&self.authorities) })
     }
 
     fn learn_workers(&self, peers: v1::Peers) {
         let worker =
             |peer: v1::PeerWorker| Some(PeerWorker { node: peer.node_id.parse().ok()?, address: peer.address });
         let workers = peers.workers.into_iter().filter_map(worker).collect();
-        if let Err(error) = self.deps.node.identity.learn_workers(workers) {
-            warn!(%error, "the addresses of other workers could not be saved");
-        }
+        self.deps.node.identity.learn_workers(workers);
     }
 
     /// Passes on the trust digest that the leader wants this worker's certificate to have.
@@ -296,7 +292,7 @@ impl Session<'_> {
             Message::KeptImages(kept) => self.deps.signals.images.set_kept(&kept.digests),
             Message::Transfers(orders) => self.deps.signals.transfers.set_orders(orders),
             Message::Peers(peers) => self.learn_workers(peers),
-            Message::Managers(managers) => self.deps.learn_managers(managers.addresses),
+            Message::Managers(managers) => self.deps.node.identity.learn_managers(managers.addresses),
             Message::Logs(wanted) => {
                 debug!(task_id = wanted.task_id, "logs were requested");
                 self.requests.spawn("logs", logs::push(wanted, self.address.clone(), self.deps.clone()));
