@@ -24,6 +24,7 @@
 //! config             options from file, environment and flags
 //! persistence        the data directory, the journal, unacknowledged reports
 //! task               a task's assignment and state
+//! redis_directory    the files that Redis keeps in its directory
 //! manager_connector  connections to managers
 //! meters             counters for the metrics
 //! metric_names       the names of all metrics
@@ -45,6 +46,7 @@ pub mod network;
 pub mod observability;
 pub mod persistence;
 pub mod reconciler;
+mod redis_directory;
 pub mod resources;
 pub mod runtime;
 pub mod session;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::ServiceSpec;
+use super::{Mount, ServiceSpec};
 
 /// The directory of the official image.
 const DEFAULT_DIR: &str = "/data";
@@ -15,6 +15,20 @@ pub fn dir(spec: &ServiceSpec) -> &Path {
 /// Whether the command turns on the append-only file, which Redis then reads in place of its dump.
 pub fn has_log(spec: &ServiceSpec) -> bool {
     option(spec, "--appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"))
+}
+
+/// Whether the command gives the append-only file another name.
+pub fn renames_log(spec: &ServiceSpec) -> bool {
+    option(spec, "--appendfilename").is_some()
+}
+
+/// Returns the mount with all files of Redis, and their directory in it. `None` if another mount below may have the append-only file.
+pub fn only_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
+    let dir = dir(spec);
+    let above = spec.mounts.iter().filter_map(|mount| Some((mount, dir.strip_prefix(&mount.target).ok()?)));
+    let is_below = |mount: &Mount| Path::new(&mount.target).starts_with(dir) && Path::new(&mount.target) != dir;
+    let is_split = spec.mounts.iter().any(|mount| is_below(mount) && !mount.read_only);
+    above.min_by_key(|(_, part)| part.as_os_str().len()).filter(|_| !is_split)
 }
 
 /// Returns the last value of an option in the command, which may be the script of a shell.

@@ -46,12 +46,17 @@ def filler_of(cluster: Cluster) -> Path:
     return disk_of(cluster) / ".filler"
 
 
+def creation(arguments: str, prefix: str = "exec") -> list[str]:
+    """Returns the command that creates the service on w1."""
+    start = f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; {prefix} /dev/shm/redis-server {arguments}"
+    options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--user", str(USER), "--health-cmd", "redis-cli ping"]
+    place = ["--mount", "keys:/data", "--constraint", "node.name==w1"]
+    return ["service", "create", "--name", "redis", *options, *place, "redis:1", "--", "sh", "-c", start]
+
+
 def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
     """Starts it on w1, with one key."""
-    start = f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; {prefix} /dev/shm/redis-server {arguments}"
-    options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--user", USER, "--health-cmd", "redis-cli ping"]
-    place = ["--mount", "keys:/data", "--constraint", "node.name==w1"]
-    cluster.goatctl("service", "create", "--name", "redis", *options, *place, "redis:1", "--", "sh", "-c", start)
+    cluster.goatctl(*creation(arguments, prefix))
     cluster.goatctl("service", "update", "redis", "--monitor", "0", "--constraint-rm", "node.name==w1")
     shutil.chown(cluster.files("keys"), USER)
     cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
@@ -117,6 +122,21 @@ def test_a_dump_does_not_replace_the_log_that_a_server_reads(cluster: Cluster, d
     expect(cluster.refusal("volume", "restore", "keys", "--force"), "no append-only file")
     cluster.goatctl("volume", "backup", "keys", "--pause")
     cluster.goatctl("volume", "restore", "keys", "--force", "--monitor", "0")
+
+
+def test_a_server_with_a_new_log_does_not_start_on_a_dump(cluster: Cluster) -> None:
+    start_redis(cluster, "--dir /data")
+    cluster.goatctl("service", "rm", "redis")
+    wait_until("the dump is written", (cluster.files("keys") / "dump.rdb").exists)
+    expect(cluster.refusal(*creation("--dir /data --appendonly yes")), "Redis would ignore its dump in keys")
+    cluster.goatctl("service", "rm", "redis")
+    cluster.goatctl(*creation("--dir /data"))
+    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
+    state = ["exec", "redis.1", "redis-cli", "info", "persistence"]
+    wait_until("the log is written", lambda: {"aof_enabled:1", "aof_rewrite_in_progress:0"} <= set(cluster.goatctl(*state).split()))
+    cluster.goatctl("service", "rm", "redis")
+    cluster.goatctl(*creation("--dir /data --appendonly yes"))
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
 
 
 def test_a_dump_is_not_imported_for_a_server_with_a_log_on_another_node(cluster: Cluster, directory: Path) -> None:

@@ -279,7 +279,8 @@ impl Runtime for DockerRuntime {
         seeds::settle(self, meta, state).await
     }
 
-    async fn start(&self, _request: &StartRequest, handle: &str) -> Result<Started, Error> {
+    async fn start(&self, request: &StartRequest, handle: &str) -> Result<Started, Error> {
+        container::redis_log::check(self, request).await?;
         let client = self.client()?;
         let options = None::<query::StartContainerOptions>;
         self.outage.start_requested(handle);

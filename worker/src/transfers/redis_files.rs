@@ -1,19 +1,13 @@
 //! Refuses new files of a volume with which Redis would start empty, or soon take no writes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Machine, blocking, mebibytes};
-use super::redis_server::{Server, dump_bytes};
-
-/// Whether a directory has an append-only file. From version 7 on, that is in a directory of its own.
-fn has_log(dir: &Path) -> bool {
-    let entries = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_log = |path: PathBuf| path.extension().is_some_and(|it| it == "aof" || it == "manifest");
-    entries(dir.to_owned()).any(|path| is_log(path.clone()) || (!path.is_symlink() && entries(path).any(is_log)))
-}
+use super::redis_server::Server;
+use crate::redis_directory::{dump_bytes, has_only_dump};
 
 /// Fails if a server would look for an append-only file, and the files in `staged` have only a dump.
 pub(super) async fn check_are_read(
@@ -29,7 +23,7 @@ pub(super) async fn check_are_read(
     blocking(move || {
         let servers = Server::all_in(&users)?;
         let dirs = servers.iter().filter(|it| it.has_log).filter_map(|it| Some(staged.join(it.part_of(&name)?)));
-        if !dirs.chain(declared).any(|dir| dump_bytes(&dir).is_some() && !has_log(&dir)) {
+        if !dirs.chain(declared).any(|dir| has_only_dump(&dir)) {
             return Ok(());
         }
         Err(Error::permanent(format!(

@@ -14,6 +14,7 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::job::{Error, blocking, mebibytes};
 use super::space;
+use crate::redis_directory::dump_bytes;
 use crate::runtime::VolumeUser;
 use crate::runtime::docker::container_processes;
 
@@ -104,12 +105,6 @@ impl<'a> Server<'a> {
             format!("it may need {}, and {} MiB are free; free some space", mebibytes(needed_bytes), free_bytes >> 20)
         })
     }
-}
-
-/// Returns the size of the largest dump in a directory.
-pub(super) fn dump_bytes(dir: &Path) -> Option<u64> {
-    let dumps = dir.read_dir().ok()?.flatten().filter(|file| file.path().extension().is_some_and(|it| it == "rdb"));
-    dumps.filter_map(|file| Some(file.metadata().ok()?.len())).max()
 }
 
 /// Estimates a dump. It is often far smaller than the memory, and Redis takes no more writes once a dump has failed.

@@ -13,6 +13,7 @@ pub(super) mod labels;
 pub(super) mod log_server;
 mod permit;
 mod ports;
+pub(super) mod redis_log;
 mod resolver;
 pub(super) mod resume;
 pub(super) mod seeds;
