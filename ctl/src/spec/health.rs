@@ -115,7 +115,10 @@ fn tcp(text: &str) -> Result<v1::TcpProbe, String> {
 
 /// Splits a command into its arguments. Uses a shell only if the command needs one, since not every image has one.
 fn command(text: &str) -> Result<v1::CommandProbe, String> {
-    let argv = shlex::split(text).filter(|argv| argv.first().is_some_and(|program| !program.is_empty()));
+    let argv = values::words(text)
+        .ok()
+        .map(|words| words.0)
+        .filter(|argv| argv.first().is_some_and(|program| !program.is_empty()));
     let argv = argv.ok_or("expected a program and its arguments with balanced quotes, as in 'pg_isready -U app'")?;
     let needs_shell = text.contains(['$', '`', '&', '|', ';', '<', '>']) && argv.get(1).is_none_or(|word| word != "-c");
     Ok(v1::CommandProbe { argv: if needs_shell { vec!["/bin/sh".into(), "-c".into(), text.into()] } else { argv } })
@@ -137,6 +140,7 @@ mod tests {
         assert!(tcp("0").is_err() && tcp("80/").is_err());
         let words = |text: &str| command(text).map(|probe| probe.argv.join("|"));
         assert_eq!(words("pg_isready -U 'my app'"), Ok("pg_isready|-U|my app".into()));
+        assert_eq!(words("pg_isready \\\n  -U app"), Ok("pg_isready|-U|app".into()));
         assert_eq!(words("sh -c 'a && b'"), Ok("sh|-c|a && b".into()));
         assert!(words("").is_err() && words("a 'b").is_err() && words("''").is_err());
         assert_eq!(words("a && $b"), Ok("/bin/sh|-c|a && $b".into()));
