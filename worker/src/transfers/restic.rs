@@ -72,6 +72,15 @@ const READ_BACK_BYTES: u64 = 512 << 20;
 const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
 /// Parts of the errors of S3 about a bucket or an object that does not exist.
 const ABSENT_IN_S3: [&str; 3] = ["not exist", "not found", "nosuch"];
+/// Parts of the errors of a store that is intact, but does not serve this node.
+const REFUSALS: [&str; 6] = [
+    "access denied",
+    "permission denied",
+    "read-only file system",
+    "service unavailable",
+    "connection refused",
+    "already locked",
+];
 /// A command that uploads only a shared lock. A store may answer reads while it fails uploads.
 const WRITE_PROBE: &[&str] = &["cat", "config"];
 
@@ -131,10 +140,12 @@ fn update_status(status: &mut String, line: &str) -> bool {
     !new.is_empty() && std::mem::replace(status, new.to_owned()) != new
 }
 
-/// Adds the remedy to the error of a command that has read all backups. Silence is no sign of damage.
+/// Adds the remedy to the error of a command that has read all backups. Silence and refusals are no signs of damage.
 fn with_remedy(error: Error) -> Error {
+    let text = error.text.to_lowercase();
+    let may_be_damage = error.is_permanent && !is_silent(&error) && !REFUSALS.iter().any(|part| text.contains(part));
     let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
-    if error.is_permanent && !is_silent(&error) { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
+    if may_be_damage { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
 }
 
 /// Ends the processes that were interrupted, and removes their locks. Never returns while the machine exists.
@@ -483,9 +494,10 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_store_is_no_reason_to_delete_a_backup() {
+    fn a_silent_or_refusing_store_is_no_reason_to_delete_a_backup() {
         let advises = |text: &str| with_remedy(Error::permanent(text)).text.contains("restic forget");
         assert!(advises("the store /s: Fatal: repository contains errors"));
+        assert!(!advises("the store s3:s: Fatal: unable to create lock in backend: client.PutObject: Access Denied."));
         assert!(!advises("the store /s has not answered for 600 s"));
     }
 
