@@ -1,6 +1,9 @@
-//! The files that Redis keeps in its directory. Everything here blocks.
+//! The files that Redis keeps in its directory, and the processes that use them. Everything here blocks.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
@@ -18,4 +21,20 @@ pub(crate) fn has_only_dump(dir: &Path) -> bool {
     // From version 7 on, the file is in a directory of its own.
     let holds_log = |path: PathBuf| is_log(path.clone()) || (!path.is_symlink() && entries(&path).any(is_log));
     dump_bytes(dir).is_some() && !entries(dir).any(holds_log)
+}
+
+/// Whether the server with this directory in `/proc` writes an append-only file. `None` for another program, and for one that has ended.
+pub(crate) fn writes_log(process: &Path) -> Option<bool> {
+    if !PROGRAMS.contains(&std::fs::read_to_string(process.join("comm")).ok()?.trim()) {
+        return None;
+    }
+    let mut open = process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok());
+    Some(open.any(|file| file.extension().is_some_and(|it| it == "aof")))
+}
+
+/// Whether a server runs in this directory without an append-only file. One that is there then lacks the newer keys.
+pub(crate) fn has_server_without_log(dir: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    let Some(own) = identity(dir) else { return false };
+    entries(Path::new("/proc")).any(|it| writes_log(&it) == Some(false) && identity(&it.join("cwd")) == Some(own))
 }

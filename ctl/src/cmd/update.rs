@@ -256,7 +256,7 @@ async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &S
     let Ok(known) = KnownData::read(&context.client).await else { return };
     for change in changed_mounts::compare(&before, &after, &known) {
         let way_back = if change.setting == Some(Setting::RedisLog) {
-            "the new task fails if Redis has not written that file yet; see \"Turn on the append-only file\" in docs/backups.md".into()
+            "the update fails unless the running server writes an append-only file; see \"Turn on the append-only file\" in docs/backups.md".into()
         } else {
             format!("the earlier data stays, and `goatctl service rollback {} --force` mounts it again", after.name)
         };

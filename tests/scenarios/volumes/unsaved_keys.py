@@ -46,12 +46,15 @@ def filler_of(cluster: Cluster) -> Path:
     return disk_of(cluster) / ".filler"
 
 
+def script(arguments: str, prefix: str = "exec") -> str:
+    return f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; {prefix} /dev/shm/redis-server {arguments}"
+
+
 def creation(arguments: str, prefix: str = "exec") -> list[str]:
     """Returns the command that creates the service on w1."""
-    start = f"ln -s /usr/bin/redis-check-rdb /dev/shm/redis-server; {prefix} /dev/shm/redis-server {arguments}"
     options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--user", str(USER), "--health-cmd", "redis-cli ping"]
     place = ["--mount", "keys:/data", "--constraint", "node.name==w1"]
-    return ["service", "create", "--name", "redis", *options, *place, "redis:1", "--", "sh", "-c", start]
+    return ["service", "create", "--name", "redis", *options, *place, "redis:1", "--", "sh", "-c", script(arguments, prefix)]
 
 
 def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
@@ -60,6 +63,12 @@ def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
     cluster.goatctl("service", "update", "redis", "--monitor", "0", "--constraint-rm", "node.name==w1")
     shutil.chown(cluster.files("keys"), USER)
     cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
+
+
+def turn_on_log(cluster: Cluster) -> None:
+    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
+    state = ["exec", "redis.1", "redis-cli", "info", "persistence"]
+    wait_until("the log is written", lambda: {"aof_enabled:1", "aof_rewrite_in_progress:0"} <= set(cluster.goatctl(*state).split()))
 
 
 def take_space(cluster: Cluster, free_bytes: int = 64 << 10) -> None:
@@ -117,8 +126,7 @@ def test_a_shell_with_a_trap_prevents_no_move(cluster: Cluster) -> None:
 def test_a_dump_does_not_replace_the_log_that_a_server_reads(cluster: Cluster, directory: Path) -> None:
     start_redis(cluster, "--dir /data")
     cluster.goatctl("volume", "backup", "keys", "--stop", "--store", directory / "store", "--password-secret", "password", "--monitor", "0")
-    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
-    wait_until("the log is written", lambda: list(cluster.files("keys").glob("*/appendonly.aof.*.incr.aof")))
+    turn_on_log(cluster)
     expect(cluster.refusal("volume", "restore", "keys", "--force"), "no append-only file")
     cluster.goatctl("volume", "backup", "keys", "--pause")
     cluster.goatctl("volume", "restore", "keys", "--force", "--monitor", "0")
@@ -131,12 +139,20 @@ def test_a_server_with_a_new_log_does_not_start_on_a_dump(cluster: Cluster) -> N
     expect(cluster.refusal(*creation("--dir /data --appendonly yes")), "Redis would ignore its dump in keys")
     cluster.goatctl("service", "rm", "redis")
     cluster.goatctl(*creation("--dir /data"))
-    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
-    state = ["exec", "redis.1", "redis-cli", "info", "persistence"]
-    wait_until("the log is written", lambda: {"aof_enabled:1", "aof_rewrite_in_progress:0"} <= set(cluster.goatctl(*state).split()))
+    turn_on_log(cluster)
     cluster.goatctl("service", "rm", "redis")
     cluster.goatctl(*creation("--dir /data --appendonly yes"))
     assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
+
+
+def test_an_update_does_not_bring_back_a_log_that_the_running_server_has_left(cluster: Cluster) -> None:
+    start_redis(cluster, "--dir /data")
+    turn_on_log(cluster)
+    cluster.goatctl("service", "update", "redis", "--monitor", "0", "--env", "ANY=change")
+    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "shipped")
+    with_log = ["--", "sh", "-c", script("--dir /data --appendonly yes")]
+    expect(cluster.refusal("service", "update", "redis", "--monitor", "0", *with_log), "writes no append-only file in keys")
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "shipped"
 
 
 def test_a_dump_is_not_imported_for_a_server_with_a_log_on_another_node(cluster: Cluster, directory: Path) -> None:

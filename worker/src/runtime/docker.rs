@@ -280,7 +280,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn start(&self, request: &StartRequest, handle: &str) -> Result<Started, Error> {
-        container::redis_log::check(self, request).await?;
+        container::redis_log::check_files(self, request).await?;
         let client = self.client()?;
         let options = None::<query::StartContainerOptions>;
         self.outage.start_requested(handle);

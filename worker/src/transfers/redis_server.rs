@@ -14,11 +14,10 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::job::{Error, blocking, mebibytes};
 use super::space;
-use crate::redis_directory::dump_bytes;
+use crate::redis_directory::{dump_bytes, writes_log};
 use crate::runtime::VolumeUser;
 use crate::runtime::docker::container_processes;
 
-const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 /// Main programs that do nothing for their children on a stop signal, unless they have a trap.
 const DEAF_PROGRAMS: [&str; 7] = ["sh", "ash", "bash", "dash", "busybox", "sleep", "tail"];
 /// These pass the signal on to their child, and end with it.
@@ -47,11 +46,7 @@ impl<'a> Server<'a> {
 
     /// `None` for another program, and for one that has ended.
     fn read(process: PathBuf, container: &'a VolumeUser) -> Option<Self> {
-        if !PROGRAMS.contains(&std::fs::read_to_string(process.join("comm")).ok()?.trim()) {
-            return None;
-        }
-        let mut open = process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok());
-        let has_log = open.any(|file| file.extension().is_some_and(|it| it == "aof"));
+        let has_log = writes_log(&process)?;
         Some(Self { process, container, has_log })
     }
 

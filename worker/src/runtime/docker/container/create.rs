@@ -11,7 +11,8 @@ use tracing::warn;
 
 use super::fill::Fill;
 use super::{
-    agent_mounts, followers, inspect, log_server, permit, ports, resolver, resume, seeds, subpaths, volume_owners,
+    agent_mounts, followers, inspect, log_server, permit, ports, redis_log, resolver, resume, seeds, subpaths,
+    volume_owners,
 };
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
@@ -25,6 +26,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     let name = container::name(request);
     volumes::check(runtime, request).await?;
     local_networks::check(runtime, request).await?;
+    redis_log::check_successor(runtime, request).await?;
     // Docker fills a volume for its first container. The next ones would find some files, and start before the rest is there.
     let names = local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
     let fill_locks = runtime.fill_locks.lock_all(&names).await;

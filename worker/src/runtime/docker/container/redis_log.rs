@@ -4,33 +4,51 @@ use std::path::{Path, PathBuf};
 
 use goat_core::model::{FailureReason, Mount, redis};
 
-use crate::redis_directory::has_only_dump;
+use crate::redis_directory::{has_only_dump, has_server_without_log};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::volume_records::{bound_directory, inspect, mount_point};
 use crate::task::StartRequest;
 
-/// Runs just before the start, since the task before this one writes its dump as it stops.
-pub(crate) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    let spec = &request.spec;
-    if !redis::has_log(spec) || redis::renames_log(spec) {
+const MANUAL: &str = "see \"Turn on the append-only file\" in docs/backups.md";
+
+/// Fails if the task of an update would replace a server that writes no append-only file. That server runs on.
+pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    if !request.is_held || request.is_for_transfer() {
         return Ok(());
     }
-    let Some((mount, part)) = redis::only_mount(spec) else { return Ok(()) };
-    let Some(dir) = directory_of(runtime, request, mount).await?.map(|root| root.join(&mount.subpath).join(part))
-    else {
-        return Ok(());
-    };
-    let would_be_empty = tokio::task::spawn_blocking(move || has_only_dump(&dir));
-    if !would_be_empty.await.map_err(|panic| Error::agent(panic.to_string()))? {
-        return Ok(());
-    }
+    let Some(source) = source_if(runtime, request, has_server_without_log).await? else { return Ok(()) };
     let problem = format!(
-        "with `--appendonly yes`, Redis would ignore its dump in {}, and overwrite it; start it without that option, and then see \
-         \"Turn on the append-only file\" in docs/backups.md",
-        request.source_of(mount)
+        "the running Redis writes no append-only file in {source}, so one with `--appendonly yes` would lack its keys; {MANUAL}"
     );
     Err(Error::failed(FailureReason::StartFailed, problem))
+}
+
+/// Runs just before the start, since the task before this one writes its dump as it stops.
+pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+    let Some(source) = source_if(runtime, request, has_only_dump).await? else { return Ok(()) };
+    let problem = format!(
+        "with `--appendonly yes`, Redis would ignore its dump in {source}, and overwrite it; start it without that option, and then \
+         {MANUAL}"
+    );
+    Err(Error::failed(FailureReason::StartFailed, problem))
+}
+
+/// Returns the volume or path in which the task would look for an append-only file, if its directory meets the condition.
+async fn source_if(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    condition: fn(&Path) -> bool,
+) -> Result<Option<String>, Error> {
+    let spec = &request.spec;
+    if !redis::has_log(spec) || redis::renames_log(spec) {
+        return Ok(None);
+    }
+    let Some((mount, part)) = redis::only_mount(spec) else { return Ok(None) };
+    let Some(root) = directory_of(runtime, request, mount).await? else { return Ok(None) };
+    let dir = root.join(&mount.subpath).join(part);
+    let is_met = tokio::task::spawn_blocking(move || condition(&dir)).await;
+    Ok(is_met.map_err(|panic| Error::agent(panic.to_string()))?.then(|| request.source_of(mount)))
 }
 
 /// `None` for a mount without a directory on this node.
