@@ -17,6 +17,13 @@ pub fn has_log(spec: &ServiceSpec) -> bool {
     option(spec, "--appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"))
 }
 
+/// Whether the command turns off dumps, also the one at a stop. An empty value leaves no word.
+pub fn saves_no_dump(spec: &ServiceSpec) -> bool {
+    let words = words(spec);
+    let last = words.iter().rposition(|word| *word == "--save");
+    last.is_some_and(|at| words.get(at + 1).is_none_or(|value| value.is_empty() || value.starts_with("--")))
+}
+
 /// Whether the command gives the append-only file another name.
 pub fn renames_log(spec: &ServiceSpec) -> bool {
     option(spec, "--appendfilename").is_some()
@@ -33,7 +40,10 @@ pub fn only_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
 
 /// Returns the last value of an option in the command, which may be the script of a shell.
 fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
+    words(spec).windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+}
+
+fn words(spec: &ServiceSpec) -> Vec<&str> {
     let parts = spec.command.iter().chain(&spec.args).flat_map(|word| word.split_whitespace());
-    let words = Vec::from_iter(parts.map(|word| word.trim_matches(['"', '\'', ';'])));
-    words.windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
+    parts.map(|word| word.trim_matches(['"', '\'', ';'])).collect()
 }

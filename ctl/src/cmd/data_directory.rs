@@ -13,6 +13,8 @@ pub enum Setting {
     PostgresDirectory,
     /// With an append-only file, Redis ignores its dump, and later overwrites it.
     RedisLog,
+    /// Without its append-only file, Redis reads a dump that it has never saved.
+    RedisDump,
 }
 
 impl Setting {
@@ -24,14 +26,22 @@ impl Setting {
                 "to keep the keys, run `redis-cli config set appendonly yes` in the task, wait until `redis-cli info persistence` \
                  has aof_enabled:1 and aof_rewrite_in_progress:0, and add --force"
             }
+            Self::RedisDump => "to keep the keys, stop its clients, run `redis-cli save` in the task, and add --force",
         }
     }
 }
 
 /// Returns the setting that leads a server away from its data in this mount, and describes what it gets instead.
 pub fn change(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<(Setting, String)> {
-    let is_redis_dir = redis::dir(before).starts_with(&mount.target);
-    if is_redis_dir && !mount.read_only && !redis::has_log(before) && redis::has_log(after) {
+    let is_redis_dir = redis::dir(before).starts_with(&mount.target) && !mount.read_only;
+    if is_redis_dir && redis::has_log(before) && redis::saves_no_dump(before) && !redis::has_log(after) {
+        return Some((
+            Setting::RedisDump,
+            "no `--appendonly yes`, without which Redis reads only a dump that it has not saved, and may start empty"
+                .into(),
+        ));
+    }
+    if is_redis_dir && !redis::has_log(before) && redis::has_log(after) {
         return Some((
             Setting::RedisLog,
             "`--appendonly yes`, with which Redis ignores its dump.rdb, and may start empty".into(),
@@ -71,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_new_log_in_the_mount_of_redis_is_a_change() {
+    fn only_a_switch_to_a_file_that_redis_has_not_written_is_a_change() {
         let mount = Mount { target: "/data".into(), ..Mount::default() };
         let spec = |script: &str| ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
         for (old, new, is_change) in [
@@ -79,6 +89,9 @@ mod tests {
             ("--appendonly no", "exec redis-server --appendonly 'YES'", true),
             ("--appendonly yes", "--appendonly yes --port 1", false),
             ("--appendonly yes", "redis-server", false),
+            ("--appendonly yes --save ''", "redis-server", true),
+            ("--save --appendonly yes", "--save 60 1", true),
+            ("--save 60 1 --appendonly yes", "--save ''", false),
             ("--dir /other", "--dir /other --appendonly yes", false),
         ] {
             assert_eq!(change(&mount, &spec(old), &spec(new)).is_some(), is_change, "{old} {new}");
