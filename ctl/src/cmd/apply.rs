@@ -25,6 +25,7 @@ mod rollout;
 pub(super) mod sent_files;
 mod shared_rollback;
 pub(super) mod versions;
+mod volume_drivers;
 mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -217,6 +218,7 @@ async fn check_data(
     known.0.extend(found.iter().map(|volume| volume.name.clone()));
     let comparison = mounts::Comparison { stack, planned, current, known: &known };
     comparison.check(findings);
+    volume_drivers::check(&comparison, findings);
     image_volumes::check(&context.client, &comparison, findings).await?;
     writers::check_other_services(context, stack, planned, current, findings).await
 }

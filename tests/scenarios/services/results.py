@@ -86,6 +86,14 @@ def test_a_new_log_for_redis_needs_force(cluster: Cluster, directory: Path) -> N
     cluster.goatctl(*changed, "--force")
 
 
+def test_a_volume_of_another_driver_gets_a_warning_unless_its_service_has_a_constraint(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "shop")
+    for constraints, driver, warns in [([], "lvm", True), (["node.name==w1"], "lvm", False), ([], "local", False)]:
+        placed = service("data:/data", deploy={"placement": {"constraints": constraints}})
+        project.write({"db": placed}, volumes={"data": {"driver": driver}})
+        assert ("shop-db can run on any node" in project.apply("--dry-run")) == warns, (constraints, driver)
+
+
 def test_a_slow_reader_gets_all_output_of_a_command(cluster: Cluster) -> None:
     cluster.create_container_service("db", ":")
     # The command fills all buffers, counts its lines, and ends.
