@@ -84,7 +84,11 @@ pub struct MountChange {
 impl fmt::Display for MountChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { service, old, new, .. } = self;
-        write!(f, "{} of {service} changes from {}{} to {new}", old.target, part(old), describe(&old.source))
+        let (target, data) = (&old.target, format!("{}{}", part(old), describe(&old.source)));
+        match self.setting {
+            Some(_) => write!(f, "{service} keeps {data} at {target}, but gets {new}"),
+            None => write!(f, "{target} of {service} changes from {data} to {new}"),
+        }
     }
 }
 

@@ -234,7 +234,9 @@ pub(super) fn life_of(order: &TransferOrder, name: &str) -> Option<LifeId> {
 
 pub(super) fn dir_of(name: &str, volume: LocalVolume) -> Result<PathBuf, Error> {
     volume.dir.ok_or_else(|| {
-        Error::permanent(format!("the volume {name} is mounted from a device or a path, which GOAT does not copy"))
+        Error::permanent(format!(
+            "the volume {name} is mounted from a device or a path, which GOAT does not copy; back it up with `--dump`"
+        ))
     })
 }
 
