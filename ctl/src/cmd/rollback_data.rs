@@ -8,6 +8,7 @@ use goat_proto::v1::{ListRevisionsRequest, Volume};
 use tonic::Code;
 
 use super::changed_mounts::{self, KnownData, mount_at, source_of};
+use super::data_directory::Setting;
 use super::second_writers;
 use crate::client::{Client, Control};
 use crate::exit::{Failure, print_stderr};
@@ -49,7 +50,8 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
     let mut risks = Vec::new();
     for change in changed_mounts::compare(&current.spec, &target.spec, &known) {
         if change.needs_consent && current.is_completed() {
-            risks.push(change.to_string());
+            let remedy = change.setting.filter(|it| *it != Setting::PostgresDirectory).map(Setting::remedy);
+            risks.push(remedy.map_or_else(|| change.to_string(), |remedy| format!("{change}; {remedy}")));
         } else {
             print_stderr(&format!("warning: {change}"));
         }

@@ -84,6 +84,9 @@ def test_a_new_log_for_redis_needs_force(cluster: Cluster, directory: Path) -> N
     changed = apply_words(directory, {"command": [*script, "--appendonly", "yes"]})
     expect(cluster.refusal(*changed), "Redis ignores its dump.rdb", "config set appendonly yes")
     cluster.goatctl(*changed, "--force")
+    cluster.goatctl(*apply_words(directory, {"command": script}))
+    wait_until("the update has completed", lambda: cluster.goatctl("service", "history", "shop-app").count("completed") == 3)
+    expect(cluster.refusal("service", "rollback", "shop-app"), "config set appendonly yes")
 
 
 def test_a_volume_of_another_driver_gets_a_warning_unless_its_service_has_a_constraint(cluster: Cluster, directory: Path) -> None:
