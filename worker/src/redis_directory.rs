@@ -20,7 +20,10 @@ pub(crate) fn has_only_dump(dir: &Path) -> bool {
     let is_log = |path: PathBuf| path.extension().is_some_and(|it| it == "aof" || it == "manifest");
     // From version 7 on, the file is in a directory of its own.
     let holds_log = |path: PathBuf| is_log(path.clone()) || (!path.is_symlink() && entries(&path).any(is_log));
-    dump_bytes(dir).is_some() && !entries(dir).any(holds_log)
+    // An agent that is not root may be unable to read it, and a link leads elsewhere in the container.
+    let usual = dir.join("appendonlydir");
+    let is_hidden = usual.is_symlink() || (usual.exists() && usual.read_dir().is_err());
+    dump_bytes(dir).is_some() && !is_hidden && !entries(dir).any(holds_log)
 }
 
 /// Whether the server with this directory in `/proc` writes an append-only file. `None` for another program, and for one that has ended.
@@ -37,4 +40,22 @@ pub(crate) fn has_server_without_log(dir: &Path) -> bool {
     let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
     let Some(own) = identity(dir) else { return false };
     entries(Path::new("/proc")).any(|it| writes_log(&it) == Some(false) && identity(&it.join("cwd")) == Some(own))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_may_be_behind_a_link_but_not_in_an_empty_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let logs = dir.path().join("appendonlydir");
+        assert!(!has_only_dump(dir.path()));
+        std::fs::write(dir.path().join("dump.rdb"), "keys").expect("written");
+        std::fs::create_dir(&logs).expect("created");
+        assert!(has_only_dump(dir.path()));
+        std::fs::remove_dir(&logs).expect("it is empty");
+        std::os::unix::fs::symlink("/only/in/the/container", &logs).expect("linked");
+        assert!(!has_only_dump(dir.path()));
+    }
 }

@@ -24,9 +24,9 @@ pub fn saves_no_dump(spec: &ServiceSpec) -> bool {
     last.is_some_and(|at| words.get(at + 1).is_none_or(|value| value.is_empty() || value.starts_with("--")))
 }
 
-/// Whether the command gives the append-only file another name.
+/// Whether the command gives the append-only file or its directory another name.
 pub fn renames_log(spec: &ServiceSpec) -> bool {
-    option(spec, "--appendfilename").is_some()
+    ["--appendfilename", "--appenddirname"].iter().any(|name| option(spec, name).is_some())
 }
 
 /// Returns the mount with all files of Redis, and their directory in it. `None` if another mount below may have the append-only file.

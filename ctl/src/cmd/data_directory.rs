@@ -23,8 +23,8 @@ impl Setting {
         match self {
             Self::PostgresDirectory => "to keep the data, leave the variable as it was",
             Self::RedisLog => {
-                "to keep the keys of the running server, run `redis-cli config set appendonly yes` in the task, wait until `redis-cli info persistence` \
-                 has aof_enabled:1 and aof_rewrite_in_progress:0, and add --force"
+                "to keep the keys of the running server, run `redis-cli config set appendonly yes` in the task, wait until \
+                 `redis-cli info persistence` has aof_enabled:1 and aof_rewrite_in_progress:0, and add --force"
             }
             Self::RedisDump => "to keep the keys, stop its clients, run `redis-cli save` in the task, and add --force",
         }

@@ -256,11 +256,9 @@ async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &S
     let Ok(known) = KnownData::read(&context.client).await else { return };
     for change in changed_mounts::compare(&before, &after, &known) {
         let way_back = match change.setting {
-            Some(Setting::RedisLog) => {
-                "the update fails unless the running server writes an append-only file; see \"Turn on the \
-                                        append-only file\" in docs/backups.md"
-                    .into()
-            }
+            Some(Setting::RedisLog) => "the update fails unless the running server writes an append-only file; see \
+                 \"Turn on the append-only file\" in docs/backups.md"
+                .into(),
             Some(Setting::RedisDump) => {
                 "the append-only file stays; to read it again, scale the service to 0, and then add the option".into()
             }
