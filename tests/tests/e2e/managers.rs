@@ -53,16 +53,16 @@ fn leased_tasks_outlast_a_new_leader_on_workers_whose_disks_are_slow_or_take_no_
     let tasks = cluster.running("task ls");
     let session_file = |worker: &str| cluster.path(&format!("{worker}/session.json"));
     let saved_term = |worker: &str| {
-        let saved = std::fs::read(session_file(worker)).expect("the worker has had a session");
-        serde_json::from_slice::<Value>(&saved).expect("it is JSON")["term"].clone()
+        let saved = std::fs::read(session_file(worker)).ok()?;
+        serde_json::from_slice::<Value>(&saved).expect("it is JSON")["term"].as_u64()
     };
     // The new file is written under this name.
     let obstacle = format!("{}.new", session_file("w2"));
-    std::fs::create_dir(&obstacle).expect("the directory is writable");
+    until("no save is in progress", || std::fs::create_dir(&obstacle).is_ok());
     // One sync takes longer than the leader waits for a lease.
     cluster.testcluster("slow-disk w1 5s");
     cluster.ok("operator raft transfer-leader");
-    let term = cluster.json("status")["term"].clone();
+    let term = Some(cluster.json("status")["term"].as_u64().expect("there is a leader"));
     until("the slow disk has the new term", || saved_term("w1") == term);
     assert_eq!(cluster.running("task ls"), tasks);
     assert_ne!(saved_term("w2"), term);
