@@ -20,10 +20,14 @@ pub(crate) fn has_only_dump(dir: &Path) -> bool {
     let is_log = |path: PathBuf| path.extension().is_some_and(|it| it == "aof" || it == "manifest");
     // From version 7 on, the file is in a directory of its own.
     let holds_log = |path: PathBuf| is_log(path.clone()) || (!path.is_symlink() && entries(&path).any(is_log));
-    // An agent that is not root may be unable to read it, and a link leads elsewhere in the container.
+    dump_bytes(dir).is_some() && !entries(dir).any(holds_log)
+}
+
+/// Whether an append-only file may be out of sight. An agent that is not root may be unable to read it, and a link leads elsewhere in
+/// the container.
+pub(crate) fn may_hide_log(dir: &Path) -> bool {
     let usual = dir.join("appendonlydir");
-    let is_hidden = usual.is_symlink() || (usual.exists() && usual.read_dir().is_err());
-    dump_bytes(dir).is_some() && !is_hidden && !entries(dir).any(holds_log)
+    usual.is_symlink() || (usual.exists() && usual.read_dir().is_err())
 }
 
 /// Whether the server with this directory in `/proc` writes an append-only file. `None` for another program, and for one that has ended.
@@ -53,9 +57,9 @@ mod tests {
         assert!(!has_only_dump(dir.path()));
         std::fs::write(dir.path().join("dump.rdb"), "keys").expect("written");
         std::fs::create_dir(&logs).expect("created");
-        assert!(has_only_dump(dir.path()));
+        assert!(has_only_dump(dir.path()) && !may_hide_log(dir.path()));
         std::fs::remove_dir(&logs).expect("it is empty");
         std::os::unix::fs::symlink("/only/in/the/container", &logs).expect("linked");
-        assert!(!has_only_dump(dir.path()));
+        assert!(has_only_dump(dir.path()) && may_hide_log(dir.path()));
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use goat_core::model::{FailureReason, Mount, redis};
 
-use crate::redis_directory::{has_only_dump, has_server_without_log};
+use crate::redis_directory::{has_only_dump, has_server_without_log, may_hide_log};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::volume_records::{bound_directory, inspect, mount_point};
@@ -26,7 +26,8 @@ pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequ
 
 /// Runs just before the start, since the task before this one writes its dump as it stops.
 pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    let Some(source) = source_if(runtime, request, has_only_dump).await? else { return Ok(()) };
+    let lacks_log = |dir: &Path| has_only_dump(dir) && !may_hide_log(dir);
+    let Some(source) = source_if(runtime, request, lacks_log).await? else { return Ok(()) };
     let problem = format!(
         "with `--appendonly yes`, Redis would ignore its dump in {source}, and overwrite it; start it without that option, and then \
          {MANUAL}"
