@@ -209,8 +209,12 @@ impl Transfers {
     async fn get(&self, id: TransferId) -> Result<v1::Transfer, Status> {
         let group = self.0.group_cell.linearized().await?;
         let state = group.view().read();
-        let row =
-            state.transfer(id).ok_or_else(|| Status::not_found(format!("transfer {id} is not known any more")))?;
+        let row = state.transfer(id).ok_or_else(|| {
+            Status::not_found(format!(
+                "transfer {id} is not known any more; `goatctl volume ls` shows where the volume is, and `goatctl volume backups \
+                 NAME` what is saved"
+            ))
+        })?;
         let mut rows = [row.clone()];
         hide_output(&mut rows)?;
         Ok(describe(&state, &rows[0], group.view().now_ms()))

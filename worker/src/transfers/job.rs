@@ -235,7 +235,8 @@ pub(super) fn life_of(order: &TransferOrder, name: &str) -> Option<LifeId> {
 pub(super) fn dir_of(name: &str, volume: LocalVolume) -> Result<PathBuf, Error> {
     volume.dir.ok_or_else(|| {
         Error::permanent(format!(
-            "the volume {name} is mounted from a device or a path, which GOAT does not copy; back it up with `--dump`"
+            "the volume {name} is mounted from a device or a path, which GOAT does not copy; only a dump (`--dump`, `--load`) \
+             or a task that mounts it reaches its data"
         ))
     })
 }
