@@ -25,6 +25,8 @@ use crate::world::World;
 pub(super) struct DeployHistory {
     /// The largest number of processes that its service was allowed at any time since a task was created.
     allowed_processes: BTreeMap<TaskId, u32>,
+    /// The tasks of its service that were lost when a task was assigned.
+    lost_at_assignment: BTreeMap<TaskId, BTreeSet<TaskId>>,
     /// Tasks for which a machine has created a container.
     containers: BTreeSet<TaskId>,
     /// The revisions that were seen as completed, and the newest revision that was seen.
@@ -42,6 +44,7 @@ pub(super) fn check(world: &mut World, action: &Action, changes: &ChangeSet) -> 
     let state = &world.checker.committed_state;
     let history = &mut world.checker.deploys;
     history.record_allowed_processes(state, changes);
+    history.record_lost_tasks(state, changes);
     let steps = if let Action::Plan { steps } = action { Some(steps) } else { None };
     let is_plan = steps.is_some();
     let wrong_rollback = changes.services.iter().find_map(|service| history.check_revisions(state, *service, is_plan));
@@ -85,7 +88,10 @@ pub(super) fn check_process_count(world: &World, service: ServiceId, task: TaskI
     // A task that was lost before the scale-down keeps its desired state.
     let replicas = state.service(service).map_or(0, |it| it.spec.replicas());
     let is_scaled_away = |it: &Task| it.desired == Desired::Removed || it.slot > replicas;
-    let is_surplus = |it: &Task| has_slot_volumes && it.state == TaskState::Lost && is_scaled_away(it);
+    // Its node may have returned since the assignment.
+    let were_lost = world.checker.deploys.lost_at_assignment.get(&task);
+    let was_lost = |it: &Task| it.state == TaskState::Lost || were_lost.is_some_and(|lost| lost.contains(&it.id));
+    let is_surplus = |it: &Task| has_slot_volumes && was_lost(it) && is_scaled_away(it);
     let processes: Vec<TaskId> = processes.filter(|id| !state.task(*id).is_some_and(is_surplus)).collect();
     (processes.len() > allowed as usize)
         .then(|| format!("service {service} may have {allowed} processes, and {task} starts: {processes:?}"))
@@ -107,6 +113,13 @@ impl DeployHistory {
             for task in state.tasks_of_service(service.id) {
                 self.allowed_processes.entry(task.id).and_modify(|most| *most = allowed.max(*most));
             }
+        }
+    }
+
+    fn record_lost_tasks(&mut self, state: &State, changes: &ChangeSet) {
+        for change in changes.tasks.iter().filter(|it| it.to == Some(TaskState::Assigned) && it.from != it.to) {
+            let lost = state.tasks_of_service(change.service).filter(|it| it.state == TaskState::Lost);
+            self.lost_at_assignment.insert(change.task, lost.map(|it| it.id).collect());
         }
     }
 
