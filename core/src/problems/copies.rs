@@ -1,6 +1,6 @@
 //! Warnings about copies of volumes that tasks do not use, and whose data may be the only or the newest one, for `goatctl status`.
 
-use crate::model::{Availability, NodeState, Volume};
+use crate::model::{Availability, FailureReason, NodeState, TaskState, Volume};
 use crate::state::State;
 
 /// Copies that are shown one by one.
@@ -73,6 +73,13 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
             )
         });
     }
+    if spare.is_diverged && is_missed_by_tasks(state, used) {
+        return Some(format!(
+            "{on} has an unused copy of {name}, which tasks do not find on {}; it may have the newest data, so save it with `goatctl \
+             volume export {name} {name}-{on}.tar --node {on}` before any restore",
+            used.node_name
+        ));
+    }
     spare.is_diverged.then(|| {
         format!(
             "{on} has an unused copy of {name}, which may have data that the volume lacks; save it with `goatctl volume \
@@ -80,6 +87,16 @@ fn warning(state: &State, spare: &Volume) -> Option<String> {
             if spare.is_spare { "" } else { " while no task reads it there" }
         )
     })
+}
+
+/// Whether no task runs with this copy, and one has failed for a missing volume on its node.
+fn is_missed_by_tasks(state: &State, copy: &Volume) -> bool {
+    let tasks = || {
+        let of_services = state.services_mounting(&copy.name).flat_map(|service| state.tasks_of_service(service.id));
+        of_services.filter(|task| task.node == Some(copy.node))
+    };
+    tasks().all(|task| task.state != TaskState::Running)
+        && tasks().any(|task| task.failure_reason() == Some(FailureReason::VolumeMissing))
 }
 
 /// Returns the further step without which the node of a copy gets no task, as the end of a sentence.

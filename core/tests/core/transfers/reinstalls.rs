@@ -224,6 +224,18 @@ fn status_names_a_copy_that_was_set_aside_after_the_loss_of_the_one_in_use() {
 }
 
 #[test]
+fn status_advises_no_deletion_of_a_copy_while_the_one_in_use_is_missing() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(restore(TARGET, true));
+    finish(&mut leader);
+    leader.run_workers();
+    assert!(copy_warnings(&leader.state).concat().contains("volume rm"));
+    leader.fail(leader.newest(DB, 1).id, "volume-missing");
+    let warning = copy_warnings(&leader.state).concat();
+    assert!(warning.contains("volume export data data-w1.tar") && !warning.contains("volume rm"), "{warning}");
+}
+
+#[test]
 fn the_way_back_to_an_earlier_copy_activates_its_node() {
     let mut leader = moved();
     leader.done(Action::SetAvailability { node: SOURCE, availability: Availability::Drain });
