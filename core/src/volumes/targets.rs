@@ -163,19 +163,23 @@ fn mounts_from_server(state: &State, service: &Service, name: &str) -> bool {
         .any(|mount| stands_for(state, service, mount, name))
 }
 
+/// Returns a service that mounts the volume from a device or a path. No transfer copies such files.
+pub(crate) fn user_with_device<'a>(state: &'a State, name: &str) -> Option<&'a Service> {
+    let names_device = |service: &Service| {
+        let mut mounts = service.spec.mounts.iter().filter(|mount| stands_for(state, service, mount, name));
+        mounts.any(|mount| mount.volume.as_ref().is_some_and(|it| it.options.contains_key("device")))
+    };
+    state.services_mounting(name).find(|service| !service.removed && names_device(service))
+}
+
 /// Refuses to create a plain volume with which no task would start, since its mount names a device.
 fn check_has_no_device(state: &State, name: &str) -> Result<(), String> {
-    for service in state.services_mounting(name).filter(|service| !service.removed) {
-        let mut mounts = service.spec.mounts.iter().filter(|mount| stands_for(state, service, mount, name));
-        if mounts.any(|mount| mount.volume.as_ref().is_some_and(|it| it.options.contains_key("device"))) {
-            return Err(format!(
-                "{} mounts {name} from a device or a path, whose files GOAT does not replace; put them there yourself; if \
-                 the volume's node is lost, then run `goatctl volume rm {name} --forget`",
-                service.spec.name
-            ));
-        }
-    }
-    Ok(())
+    let Some(service) = user_with_device(state, name) else { return Ok(()) };
+    Err(format!(
+        "{} mounts {name} from a device or a path, whose files GOAT does not replace; put them there yourself; if \
+         the volume's node is lost, then run `goatctl volume rm {name} --forget`",
+        service.spec.name
+    ))
 }
 
 /// Returns the node for a restore without a target: the volume's own if that is ready, otherwise one on which its tasks fit,

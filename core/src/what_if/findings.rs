@@ -12,6 +12,7 @@ use crate::state::State;
 use crate::state::command::Action;
 use crate::volumes::groups::untied_service;
 use crate::volumes::node_data::unmounted_image_volume;
+use crate::volumes::targets::user_with_device;
 
 pub(super) const LEASE_ENDS: &str = "its lease ends without a quorum";
 
@@ -186,11 +187,10 @@ impl Search<'_> {
         let text = format!("the volume {name} is only on {on}; {backup}{}{doubt}", place.unwrap_or_default());
         let is_unsaved = backup_at_ms.is_none() && self.state.services_mounting(name).any(|service| !service.removed);
         let finding = Finding::new(FindingKind::Volume, name, text, remedies::back_up(self.state, name));
-        let caution = self
-            .state
-            .backups_of(name)
-            .is_none()
-            .then_some("--stop stops its tasks during each backup, and --dump does not");
+        let caution = self.state.backups_of(name).is_none().then(|| match user_with_device(self.state, name) {
+            Some(_) => "GOAT does not copy the files of a device or a path, so only a dump saves it",
+            None => "--stop stops its tasks during each backup, and --dump does not",
+        });
         Some(Finding { backup_at_ms, is_unsaved, caution, ..finding })
     }
 

@@ -8,6 +8,7 @@ use crate::model::text::quoted;
 use crate::model::{Constraint, Mode, OnDisconnect, Port, Protocol, ServiceId, ServiceSpec, volume};
 use crate::state::State;
 use crate::state::command::Action;
+use crate::volumes::targets::user_with_device;
 
 pub(super) const ADD_MACHINE: &str = "goatctl machine add USER@HOST";
 /// Remedies of one loss that are tried, and the number of tasks up to which any is. Each costs a further prediction.
@@ -229,7 +230,8 @@ pub(super) fn back_up(state: &State, name: &str) -> String {
         }
         Some(_) => restore,
         None => format!(
-            "{backup} --store s3:URL --password-secret SECRET --credentials-secret KEYS --stop --schedule '0 3 * * *' --keep-daily 7"
+            "{backup} --store s3:URL --password-secret SECRET --credentials-secret KEYS {} --schedule '0 3 * * *' --keep-daily 7",
+            if user_with_device(state, name).is_some() { "--dump COMMAND" } else { "--stop" }
         ),
     }
 }

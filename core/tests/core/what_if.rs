@@ -65,6 +65,20 @@ fn tasks_that_fit_nowhere_have_the_reason_of_the_scheduler() {
 }
 
 #[test]
+fn the_volume_of_a_device_is_saved_by_a_dump() {
+    let remedy_for = |spec| {
+        let findings = without(&running(spec), "w1").findings;
+        findings.into_iter().find(|finding| finding.kind == FindingKind::Volume).expect("it has one copy").remedy
+    };
+    let mut spec = mounting("data", 1);
+    assert!(remedy_for(spec.clone()).contains(" --stop "));
+    let options = [("type", "none"), ("o", "bind"), ("device", "/srv/data")];
+    spec.mounts[0].volume.get_or_insert_default().options =
+        options.map(|(key, value)| (key.into(), value.into())).into();
+    assert!(remedy_for(spec).contains(" --dump COMMAND "));
+}
+
+#[test]
 fn a_volume_has_the_age_of_its_backup() {
     let mut leader = backups::with_schedule(BackupMethod::Pause);
     backups::follow_schedule(&mut leader, 1);
