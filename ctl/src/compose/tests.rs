@@ -150,6 +150,18 @@ fn what_is_not_supported_is_an_error_or_a_warning_with_its_position() {
 }
 
 #[test]
+fn a_mistyped_option_of_a_mount_gets_a_warning() {
+    let warnings_of = |options: &str| {
+        loaded(&format!(
+            "services: {{db: {{image: 'a:1', volumes: ['data:/d:{options}']}}}}\nvolumes: {{data: {{}}}}\n"
+        ))
+        .1
+    };
+    assert!(warnings_of("r0").concat().contains("the option \"r0\" has no effect"));
+    assert_eq!(warnings_of("ro,cached"), warnings_of("ro"));
+}
+
+#[test]
 fn misplaced_settings_for_backups_get_a_warning() {
     for (volumes, expected) in [
         ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),

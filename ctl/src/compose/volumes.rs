@@ -253,6 +253,9 @@ pub fn relative(path: &Path, dir: &Path) -> String {
     if text.is_empty() { ".".into() } else { text.trim_end_matches('/').into() }
 }
 
+/// The last three are about how Docker Desktop synchronizes.
+const SHORT_OPTIONS: [&str; 8] = ["ro", "rw", "nocopy", "z", "Z", "cached", "delegated", "consistent"];
+
 /// `[SOURCE:]TARGET[:OPTIONS]`
 fn short_entry(field: &Field<'_>) -> Option<Entry> {
     let text = field.text()?;
@@ -262,7 +265,10 @@ fn short_entry(field: &Field<'_>) -> Option<Entry> {
         [source, target, options] if !source.is_empty() => (source, target, options),
         _ => return field.reject("expected SOURCE:TARGET[:ro], as in data:/var/lib/data"),
     };
-    // The other options are about how Docker Desktop synchronizes.
+    let is_known = |option: &&str| option.is_empty() || SHORT_OPTIONS.contains(option) || PROPAGATIONS.contains(option);
+    for option in options.split(',').filter(|option| !is_known(option)) {
+        field.warn(format!("the option {option:?} has no effect; a read-only mount has `ro`"));
+    }
     let has = |wanted: &str| options.split(',').any(|option| option == wanted);
     let propagation = PROPAGATIONS.into_iter().find(|option| has(option)).unwrap_or_default().into();
     Some(Entry {
