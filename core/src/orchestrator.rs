@@ -303,24 +303,21 @@ impl Planner {
             let task =
                 state.task(id).filter(|task| task.state == TaskState::Pending && !builder.stopping.contains(&id));
             let task = task.filter(|task| placement_group(state, task) == key && !state.waits_for_successor(task));
-            let Some(task) = task.filter(|task| can_place(state, &builder.failed_updates, task)) else { continue };
+            let Some(task) = task.filter(|task| can_place(state, &builder.failed_updates, task)) else {
+                self.pending.try_another(key);
+                continue;
+            };
             if task.not_before_ms > builder.now_ms {
                 self.pending.wait_until(task.not_before_ms, id);
-                continue;
-            }
-            if builder.has_new_successor(task)
+            } else if builder.has_new_successor(task)
                 || placed_slots.contains(&(task.service, task.slot))
                 || state.waits_for_returned_surplus(task)
             {
                 builder.wait(task, None);
-                continue;
-            }
-            // The task leaves the queue: the others of its group may fit. The end of the wait evaluates its service.
-            if let Some(reason) = state.rival_wait_reason(task) {
+            } else if let Some(reason) = state.rival_wait_reason(task) {
+                // The task leaves the queue. The end of the wait evaluates its service.
                 builder.plan.steps.extend(placement_step(task, Err(&reason)));
-                continue;
-            }
-            if let Some(found) = placer.node_for(task) {
+            } else if let Some(found) = placer.node_for(task) {
                 match found {
                     Ok(_) => {
                         placed_slots.insert((task.service, task.slot));
@@ -329,7 +326,9 @@ impl Planner {
                     Err(reason) => self.pending.mark_unplaceable(key, id, reason),
                 }
                 builder.plan.steps.extend(placement_step(task, found));
+                continue;
             }
+            self.pending.try_another(key);
         }
     }
 

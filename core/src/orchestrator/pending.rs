@@ -163,8 +163,13 @@ impl Pending {
 
     /// Records that a plan assigns the task. There may be room for another task of the group, so the next one is due.
     pub(super) fn mark_in_flight(&mut self, key: PlacementGroup, task: TaskId) {
-        let group = self.groups.entry(key).or_default();
-        group.in_flight.insert(task);
+        self.groups.entry(key).or_default().in_flight.insert(task);
+        self.try_another(key);
+    }
+
+    /// Makes a further task of a group due, since the last one has not shown that the others fit nowhere.
+    pub(super) fn try_another(&mut self, key: PlacementGroup) {
+        let Some(group) = self.groups.get_mut(&key) else { return };
         if group.due.is_empty() {
             group.due.extend(group.unplaceable.pop_first());
         }
