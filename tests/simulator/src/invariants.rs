@@ -37,6 +37,8 @@ pub(crate) struct InvariantChecker {
     pub consecutive_plans: u32,
     /// When the last command was committed.
     pub last_commit_ms: u64,
+    /// When a command last advanced the replicated clock.
+    pub last_tick_ms: u64,
     /// Each entry's outcome, by index.
     outcomes: HashMap<u64, Outcome>,
     /// The first response to each request.
@@ -64,7 +66,11 @@ pub(crate) fn on_committed(world: &mut World, entry: &CommittedEntry) {
     let position = LogPosition { index: entry.index, term: entry.term };
     let action = entry.command.action.inner();
     let audited = world.checker.committed_state.audit().newest();
+    let clock_ms = world.checker.committed_state.clock_ms();
     let (outcome, changes) = world.checker.committed_state.apply(position, &entry.command, &mut Vec::new());
+    if world.checker.committed_state.clock_ms() > clock_ms {
+        world.checker.last_tick_ms = world.now_ms;
+    }
     if world.is_traced {
         trace::print_entry(world, entry, &outcome, &changes);
     }

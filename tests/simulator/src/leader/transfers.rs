@@ -32,7 +32,7 @@ pub(super) fn follow_orders(world: &mut World, manager: usize, term: u64) {
         let report = TransferReport { id: row.id, phase: row.phase, progress, result: Some(result) };
         let replica = &world.managers[manager];
         // A manager continues a replicated clock that is ahead of its own.
-        let continued_ms = replica.state.clock_ms() + world.now_ms.saturating_sub(world.checker.last_commit_ms);
+        let continued_ms = replica.state.clock_ms() + world.now_ms.saturating_sub(world.checker.last_tick_ms);
         let now_ms = replica.wall_ms(world.now_ms).max(continued_ms);
         if let Some(change) = plan_report_at(&replica.state, row.node, &report, now_ms) {
             log::propose_action(world, manager, term, Action::ChangeTransfers(change), Purpose::Unwatched);
