@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_core::codec::{LIVES_FORMAT, SAFETY_FORMAT};
 use goat_core::model::transfer::{TransferChange, TransferPhase, TransferWork};
 use goat_core::model::{
-    Availability, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState,
+    Availability, Cause, Mode, Node, NodeId, NodeState, OnDisconnect, ServiceId, ServiceSpec, Task, TaskId, TaskState,
     TransferId,
 };
 use goat_core::state::change::ChangeSet;
@@ -62,7 +62,9 @@ pub(super) fn follow(world: &mut World, changes: &ChangeSet) {
         let is_new = task.state == TaskState::Assigned && matches!(change.from, None | Some(TaskState::Pending));
         history.unrivalled.extend(Some(task.id).filter(|_| is_new && has_task_leases));
         history.may_be_second.extend(Some(task.id).filter(|_| is_new && is_lenient(task)));
-        history.given_up.extend(Some(task.id).filter(|_| task.state == TaskState::Lost && is_lenient(task)));
+        let is_given_up =
+            task.state == TaskState::Lost && (is_lenient(task) || history.was_replaced_leniently(state, task));
+        history.given_up.extend(Some(task.id).filter(|_| is_given_up));
         let is_removed = state.service(task.service).is_some_and(|service| service.removed);
         history.removed.extend(Some(task.id).filter(|_| is_removed && task.lease.is_awaited));
     }
@@ -115,6 +117,16 @@ pub(crate) fn check_lease_stop(world: &mut World, worker: usize, task: TaskId) {
 }
 
 impl FencingHistory {
+    /// Whether a task has no lease, and the next one of its slot was assigned while the service allowed two instances.
+    fn was_replaced_leniently(&self, state: &State, task: &Task) -> bool {
+        let mut later = state
+            .tasks_of_service(task.service)
+            .filter(|other| other.slot == task.slot && other.attempt > task.attempt);
+        task.lease.confirmed == OnDisconnect::Keep
+            && task.stop_cause == Some(Cause::Update)
+            && later.any(|other| self.may_be_second.contains(&other.id))
+    }
+
     /// Whether a user has allowed that `other` still runs on `machine` when `task` starts.
     pub(super) fn allows_both(&self, task: TaskId, other: TaskId, machine: &Machine) -> bool {
         self.may_be_second.contains(&task)
