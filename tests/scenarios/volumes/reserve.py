@@ -1,15 +1,17 @@
 """A transfer that does not fit ends before the disk is full, since the node's tasks would crash then."""
 
 import contextlib
+import json
 import os
 import shutil
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
 import pytest
 from support.cluster import Cluster, docker_cluster
-from support.programs import expect, temporary_directory
+from support.programs import expect, run, temporary_directory
 from support.repeating import repeated
 from support.restic import PASSWORD, installed
 from support.small_disk import disk_of, fill, small_disk
@@ -117,3 +119,20 @@ def test_a_volume_is_emptied_on_a_full_disk(cluster: Cluster, directory: Path) -
     leave(cluster, MIB)
     cluster.goatctl("volume", "import", "data", directory, "--force")
     assert not (cluster.files("data") / "db").exists()
+
+
+def test_a_backup_pauses_a_task_that_docker_still_lists_as_paused(cluster: Cluster, directory: Path) -> None:
+    [container] = json.loads(cluster.docker("w1", "/containers/json"))
+    cluster.docker("w1", f"/containers/{container['Id']}/pause", "-X", "POST")
+    records = cluster.daemon_of("w1") / "root/containers" / container["Id"]
+    # As on a full disk, Docker thaws the task and cannot record that.
+    run("mount", "--bind", "-o", "ro", records, records)
+    try:
+        cluster.docker("w1", f"/containers/{container['Id']}/unpause", "-X", "POST")
+    finally:
+        run("umount", records)
+    assert [it["State"] for it in json.loads(cluster.docker("w1", "/containers/json"))] == ["paused"]
+    since = time.time()
+    cluster.goatctl(*backup(directory / "store", "--pause"))
+    events = cluster.docker("w1", f"/events?since={since:.9f}&until={time.time():.9f}")
+    assert "pause" in [json.loads(line)["Action"] for line in events.splitlines()]

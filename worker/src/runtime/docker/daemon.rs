@@ -15,7 +15,7 @@ use bollard::models::ContainerSummary;
 use bollard::query_parameters as query;
 use goat_system::clock;
 
-use super::DockerRuntime;
+use super::{DockerRuntime, pauses};
 use crate::runtime::Error;
 use timeouts::call_daemon;
 
@@ -27,7 +27,9 @@ pub(super) async fn list_containers(
 ) -> Result<Vec<ContainerSummary>, Error> {
     let filters = HashMap::from([("label", labels)]);
     let options = query::ListContainersOptionsBuilder::default().all(with_ended).filters(&filters).build();
-    call_daemon(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await
+    let mut listed = call_daemon(timeouts::LIST, runtime.client()?.list_containers(Some(options))).await?;
+    pauses::correct_states(&mut listed).await;
+    Ok(listed)
 }
 
 /// Limits the time at which a container ended to the agent's present time. Starts have the agent's time: if the daemon's

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use goat_core::model::{FailureReason, TaskId};
 use tracing::warn;
 
@@ -106,9 +107,37 @@ fn says(error: &DockerError, phrase: &str) -> bool {
 
 /// Whether the container of a process is paused, also by a user's `docker pause`.
 pub(super) fn is_frozen(container_id: &str, pid: i32) -> bool {
-    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    let mut states = groups.lines().filter_map(|line| std::fs::read_to_string(freezer_file(line, container_id)?).ok());
-    states.any(|state| ["FREEZING", "FROZEN", "1"].contains(&state.trim()))
+    frozen_state(container_id, pid) == Some(true)
+}
+
+/// `None` if the container's control groups cannot be read.
+fn frozen_state(container_id: &str, pid: i32) -> Option<bool> {
+    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let states = groups.lines().filter_map(|line| std::fs::read_to_string(freezer_file(line, container_id)?).ok());
+    states.map(|state| ["FREEZING", "FROZEN", "1"].contains(&state.trim())).max()
+}
+
+/// Marks the containers as running that only Docker's list takes for paused. On a full disk, it cannot record the end of a pause.
+pub(super) async fn correct_states(listed: &mut [ContainerSummary]) {
+    let is_paused = |container: &ContainerSummary| container.state == Some(ContainerSummaryStateEnum::PAUSED);
+    let mut unseen: BTreeSet<String> =
+        listed.iter().filter(|it| is_paused(it)).filter_map(|it| it.id.clone()).collect();
+    if unseen.is_empty() {
+        return;
+    }
+    let find_thawed = move || {
+        let mut thawed = BTreeSet::new();
+        let _ = container_processes(Path::new("/proc"), |pid, id| {
+            if unseen.remove(id) && frozen_state(id, pid) == Some(false) {
+                thawed.insert(id.to_owned());
+            }
+        });
+        thawed
+    };
+    let thawed = tokio::task::spawn_blocking(find_thawed).await.unwrap_or_default();
+    for container in listed.iter_mut().filter(|it| it.id.as_ref().is_some_and(|id| thawed.contains(id))) {
+        container.state = Some(ContainerSummaryStateEnum::RUNNING);
+    }
 }
 
 /// The file that freezes a container, if its processes are visible. Thaws it when dropped.
