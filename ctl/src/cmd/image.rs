@@ -21,7 +21,7 @@ pub async fn run(context: &CommandContext, command: ImageCommand) -> Result<(), 
     match command {
         ImageCommand::Push { images } => {
             for name in images {
-                let pushed = push::push(&context.client, &name, true).await?;
+                let pushed = push::push(&context.client, &name, docker::inspect(&name)?, true).await?;
                 let mut shown = row(&pushed.image);
                 shown["sent_bytes"] = json!(pushed.sent_bytes);
                 context.out.json_or_line(&shown, format_args!("{name}  {pushed}"))?;

@@ -23,6 +23,11 @@ esac
 for word; do [ "$word" = --load ] || words+=("$word"); done
 exec {docker} "${{words[@]}}"
 """
+# Stands for another project's build, which takes the name just after this one.
+RIVAL_BUILDER = """#!/bin/bash
+{docker} "$@" || exit
+[ "$1 $2" != "build --tag" ] || {docker} tag rival "$3"
+"""
 
 
 @pytest.fixture(scope="module")
@@ -62,6 +67,32 @@ def test_a_separate_builder_delivers_the_new_image(cluster: Cluster, directory: 
     project.write({"app": built("app")})
     project.apply()
     assert project.inside("app", "cat /version") == "new"
+
+
+@pytest.mark.requires("docker")
+def test_a_service_gets_its_own_build_of_a_contested_name(cluster: Cluster, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    project = Project(cluster, directory, "contested")
+    project.put("app/Dockerfile", f"FROM {SHELL}\nCOPY version /version\n")
+    project.put("app/version", "staging")
+    run("docker", "build", "--tag", "rival", directory / "app", env=cluster.environment)
+    project.put("bin/docker", RIVAL_BUILDER.format(docker=shutil.which("docker")))
+    (directory / "bin/docker").chmod(0o755)
+    monkeypatch.setenv("PATH", str(directory / "bin"), prepend=":")
+    project.put("app/version", "production")
+    project.write({"app": built("app")})
+    project.apply()
+    assert project.inside("app", "cat /version") == "production"
+
+
+@pytest.mark.requires("docker")
+def test_two_builds_of_one_image_get_a_warning(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory, "twice")
+    for name in ["web", "worker"]:
+        project.put(f"{name}/Dockerfile", f"FROM {SHELL}\n")
+    project.write({"web": built("web", image="shop"), "twin": built("web", image="shop"), "worker": built("worker", image="shop")})
+    warnings = cluster.attempt(*project.words("--build", "--dry-run")).stderr
+    expect(warnings, "twice-worker does not get its own `build`")
+    assert warnings.count("does not get its own") == 1
 
 
 def test_a_snapshot_restores_contents_whose_names_were_used_again(cluster: Cluster, directory: Path) -> None:

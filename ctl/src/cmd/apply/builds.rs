@@ -60,7 +60,10 @@ impl Builds {
                 return Err(Failure::usage(message).with_hint("correct `build`, or replace it by `image`"));
             }
             if is_built {
-                builds.entry(spec.image.clone()).or_insert_with(|| build.clone());
+                let first = builds.entry(spec.image.clone()).or_insert_with(|| build.clone());
+                if *first != (Build { when: first.when, ..build.clone() }) {
+                    warn_about_shared_name(spec);
+                }
             } else if let Some(path) = build.missing_path().filter(|_| !args.no_build && spec.image_digest.is_none()) {
                 let is_pushed = match present(spec) {
                     Some(now) => now.pushed_digest().is_some(),
@@ -95,19 +98,28 @@ impl Builds {
     /// Builds all images, pushes them, and sets their digests.
     pub async fn run(&self, context: &CommandContext, stack: &mut Stack, is_quiet: bool) -> Result<(), Failure> {
         let of_nodes = foreign_platform(context).await?;
+        let mut images = BTreeMap::new();
         for (name, build) in build_order::sorted(&self.0, &stack.services) {
-            docker::build(name, build, build.platform.as_deref().or(of_nodes.as_deref()), is_quiet)?;
+            let platform = build.platform.as_deref().or(of_nodes.as_deref());
+            images.insert(name.to_owned(), docker::build(name, build, platform, is_quiet)?);
         }
-        for name in self.0.keys() {
-            let pushed = push::push(&context.client, name, false).await?;
+        for (name, image) in images {
+            let pushed = push::push(&context.client, &name, image, false).await?;
             if !is_quiet && pushed.sent_bytes > 0 {
                 print_stderr(&format!("pushed {name}  {pushed}"));
             }
-            let users = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| spec.image == *name);
+            let users = stack.services.iter_mut().map(|service| &mut service.spec).filter(|spec| spec.image == name);
             users.for_each(|spec| spec.image_digest = Some(spec_digest(&pushed.image.digest)));
         }
         Ok(())
     }
+}
+
+fn warn_about_shared_name(spec: &ServiceSpec) {
+    print_stderr(&format!(
+        "warning: {} does not get its own `build`, since another service builds {} in another way; give each its own `image`",
+        spec.name, spec.image
+    ));
 }
 
 /// A machine without the sources may deploy an image that another has pushed, so this is no error.

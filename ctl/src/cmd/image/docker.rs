@@ -53,10 +53,16 @@ fn needs_load() -> bool {
     !help.is_some_and(|help| help.contains("--tag") && !help.contains("--load"))
 }
 
-/// Builds an image. Docker's progress goes to standard error.
-pub fn build(name: &str, build: &Build, platform: Option<&str>, is_quiet: bool) -> Result<(), Failure> {
+/// Builds an image, and returns it: another build may take its name at any time. Docker's progress goes to standard error.
+pub fn build(name: &str, build: &Build, platform: Option<&str>, is_quiet: bool) -> Result<LocalImage, Failure> {
+    let dir = tempfile::tempdir().map_err(|error| {
+        Failure::failed(format!("a temporary directory cannot be created: {error}"))
+            .with_hint("set TMPDIR to another place")
+    })?;
+    let id_file = dir.path().join("id");
     let mut command = Command::new("docker");
     command.args(["build", "--tag", name]).args(&build.options).args(is_quiet.then_some("--quiet"));
+    command.arg("--iidfile").arg(&id_file);
     command.args(needs_load().then_some("--load"));
     command.args(platform.map(|platform| format!("--platform={platform}")));
     command.arg("--file").arg(if build.inline.is_some() { "-".as_ref() } else { build.dockerfile.as_os_str() });
@@ -70,7 +76,9 @@ pub fn build(name: &str, build: &Build, platform: Option<&str>, is_quiet: bool) 
         .zip(build.inline.as_ref())
         .map_or(Ok(()), |(mut input, text)| input.write_all(text.as_bytes()));
     if child.wait().map_err(not_started)?.success() && written.is_ok() {
-        return Ok(());
+        // With a separate builder and the containerd store, Docker may know the image by another id.
+        let by_id = std::fs::read_to_string(&id_file).ok().and_then(|id| inspect(id.trim()).ok());
+        return by_id.map_or_else(|| inspect(name), Ok);
     }
     Err(Failure::failed(format!("the image {name} could not be built"))
         .with_hint("nothing was changed; see Docker's output above"))

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::docker::{self, LocalImage};
+use super::docker::LocalImage;
 use super::{SHORT_DIGEST, chunks, list};
 use crate::client::{Client, ImagesClient, NodeOperationsClient, UPLOAD_PART_BYTES, new_request_id};
 use crate::exit::{Exit, Failure, print_stderr};
@@ -51,8 +51,7 @@ pub async fn plan(client: &Client, name: &str, architecture: &str) -> Result<Vec
 }
 
 /// Pushes an image of the user's Docker. One without a tag stays as long as a revision has it.
-pub async fn push(client: &Client, name: &str, is_tagged: bool) -> Result<Pushed, Failure> {
-    let mut local = docker::inspect(name)?;
+pub async fn push(client: &Client, name: &str, mut local: LocalImage, is_tagged: bool) -> Result<Pushed, Failure> {
     match &*local.os {
         "linux" => {}
         // WebAssembly runs on any processor.
