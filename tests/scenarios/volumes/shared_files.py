@@ -88,6 +88,47 @@ def test_the_plan_names_a_key_that_the_checkout_lacks(project: Project) -> None:
     expect(project.apply("--dry-run"), "this checkout lacks: key.pem")
 
 
+@pytest.mark.parametrize(
+    ("name", "inner", "warning"),
+    [("renamed", [], "this checkout lacks: key.pem"), ("front", ["./src:/certs/src"], "this checkout lacks, if any")],
+    ids=["rename", "inner-volume"],
+)
+def test_a_lost_key_gets_a_warning_also_in_a_changed_stack(project: Project, name: str, inner: list[str], warning: str) -> None:
+    front = service("./certs:/certs:ro", *inner)
+    project.define(web=WRITER, front=front)
+    project.write("certs/README", "")
+    key = project.write("certs/key.pem", "key")
+    project.apply()
+    key.unlink()
+    project.define(web=WRITER, **{name: front})
+    expect(project.apply("--dry-run", "--prune"), warning)
+
+
+@pytest.mark.parametrize(("path", "target"), [("html", "/www"), ("html/page", "/www/page"), ("conf", "/conf")])
+def test_a_file_that_becomes_private_gets_a_warning(project: Project, path: str, target: str) -> None:
+    project.define(web=WRITER, front=service("./html:/www:ro", "./conf:/conf:ro", user="101"))
+    for file in [project.write("html/page", "page"), project.write("conf", "conf")]:
+        file.chmod(0o644)
+        file.parent.chmod(0o755)
+    assert "may lose its access" not in project.apply()
+    changed = project.directory / path
+    changed.chmod(changed.stat().st_mode & ~0o027)
+    expect(project.apply("--dry-run"), f"app-front may lose its access to {target},")
+
+
+def test_a_deployer_is_warned_of_what_it_cannot_see(project: Project) -> None:
+    project.define(web=WRITER, front=service("./certs:/certs:ro"))
+    project.write("certs/README", "")
+    key = project.write("certs/key.pem", "key")
+    project.apply()
+    key.unlink()
+    project.write("src/code", "second")
+    ended = project.cluster.attempt(*project.cluster.issue_client("blind", "--role", "deployer", "--stack", "app"), *project.words())
+    assert ended.returncode == 0, ended.stderr
+    expect(ended.stderr, "this checkout lacks, if any")
+    expect(ended.stderr, ".goat-kept of the volume app__copy.src")
+
+
 def test_a_rollback_names_the_data_that_it_sets_aside(project: Project) -> None:
     project.write("src/orders", "")
     project.apply()

@@ -399,8 +399,8 @@ struct Change {
     /// The services that get this archive.
     writers: Vec<Writer>,
     before: Option<List>,
-    /// Whether the volume has data, and no task that is replaced checks it for conflicts, as in a rename.
-    is_unchecked: bool,
+    /// Whether a server merges the files into a volume with data.
+    may_conflict: bool,
     written: Vec<String>,
     /// The files that the project no longer has.
     removed: Vec<String>,
@@ -467,10 +467,8 @@ impl SentFiles {
             let is_server = |name: &String| {
                 stack.services.iter().any(|it| it.spec.name == *name && has_tasks(&it.spec) && !it.spec.runs_once())
             };
-            let is_heir =
-                |writer: &Writer| is_server(&writer.service) && present.iter().all(|it| it.service != writer.service);
-            let is_unchecked = changes_live_files && writers.iter().any(is_heir);
-            changes.push(Change { directory: directory.clone(), writers, before, is_unchecked, written, removed });
+            let may_conflict = changes_live_files && writers.iter().any(|writer| is_server(&writer.service));
+            changes.push(Change { directory: directory.clone(), writers, before, may_conflict, written, removed });
         }
         Ok(Self { changes, max_shown: if is_dry_run { usize::MAX } else { MAX_SHOWN } })
     }
@@ -519,12 +517,12 @@ impl SentFiles {
 
     /// Warns about the conflicts that nodes have found only after the old tasks had stopped.
     pub async fn report_conflicts(&self, client: &Client) {
-        for Change { directory, writers, before, is_unchecked, .. } in &self.changes {
+        for Change { directory, writers, before, may_conflict, .. } in &self.changes {
             let Some((after, Writer { service, archive })) = List::fetch_any(client, writers).await else {
-                if *is_unchecked && directory.files.values().any(|file| file.hash.is_some()) {
+                if *may_conflict && directory.files.values().any(|file| file.hash.is_some()) {
                     print_stderr(&format!(
-                        "warning: if a task had changed files of {}, too, its versions are now in .goat-kept of the volume {}; \
-                         seeing that needs a running task, and the right `exec`",
+                        "warning: if a task had changed files of {}, too, its versions are now in .goat-kept of the volume {}, \
+                         and imported ones have stayed in place; seeing that needs a running task, and the right `exec`",
                         directory.path, directory.volume
                     ));
                 }
