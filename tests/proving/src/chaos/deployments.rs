@@ -187,6 +187,7 @@ impl Deployments {
         deployments.require(&deployments.secret_command("port", "8080")?).await?;
         deployments.require(&deployments.secret_command("token-0", "0")?).await?;
         backups::create_password(&deployments).await?;
+        deployments.findings().expectations.dependencies.push(("web", "pinned"));
         let mut commands = Vec::new();
         for Deployment { name, mobility, replicas, surge, options, .. } in DEPLOYMENTS {
             deployments.findings().expectations.set_limit(name, mobility, replicas + surge);

@@ -51,6 +51,8 @@ pub struct Expectations {
     pub limits: Vec<Limit>,
     pub protections: Vec<Protection>,
     pub successes: Vec<Success>,
+    /// Services, each with another that its instances must reach in order to become ready.
+    pub dependencies: Vec<(&'static str, &'static str)>,
 }
 
 impl Expectations {

@@ -4,7 +4,8 @@
 //!   worker does not count if its service allows a replacement next to it.
 //! - **Make before break, and fence only for a rival.** An instance that no user has asked to replace keeps running, also
 //!   during updates that cannot start. It ends only with its machine or its Docker daemon, or by a drain. If it could
-//!   run elsewhere, it may also end when its worker is disturbed, or, if it is leased, when anything is.
+//!   run elsewhere, it may also end when its worker is disturbed, or, if it is leased, when anything is. An instance whose
+//!   dependency has been down for all of its life cannot become ready, and is given up.
 //! - **True verdicts.** An update that ends with exit code 0 has started its instances.
 
 use std::collections::BTreeSet;
@@ -66,7 +67,8 @@ fn check_protection(observations: &Observations, period: &Protection, verdict: &
             Mobility::Kept => is_surplus || was_disturbed(observations, &run.node, at_ms),
             Mobility::Leased => observations.causes.iter().any(|cause| cause.affects((at_ms, at_ms), LEASE_MS)),
         };
-        if !is_excused && !was_ended_by_fault(observations, run, at_ms) {
+        if !is_excused && !was_ended_by_fault(observations, run, at_ms) && !lacked_dependency(observations, run, at_ms)
+        {
             let text = format!("{} ended at {at_ms}, although nothing could or should replace it", run.describe());
             report(observations, period.mobility, at_ms, text, verdict);
         }
@@ -83,6 +85,14 @@ fn was_ended_by_fault(observations: &Observations, run: &TaskRun, at_ms: u64) ->
         _ => false,
     };
     observations.causes.iter().filter(|cause| cause.member == run.node).any(has_ended)
+}
+
+/// Whether a service that the instance must reach had no instance between its start and its end.
+fn lacked_dependency(observations: &Observations, run: &TaskRun, at_ms: u64) -> bool {
+    let overlaps =
+        |other: &TaskRun| other.from_ms < at_ms && other.until_ms.is_none_or(|until_ms| until_ms > run.from_ms);
+    let was_up = |needed: &str| observations.task_runs.iter().any(|other| other.service == needed && overlaps(other));
+    observations.expectations.dependencies.iter().any(|(service, needed)| *service == run.service && !was_up(needed))
 }
 
 /// Adds a violation. A stall of the machine excuses it only if leases decide about the service's instances.
@@ -142,6 +152,21 @@ mod tests {
         for mobility in [Mobility::Kept, Mobility::Leased] {
             assert_eq!(violations(period(mobility, None), &ended, None), 1);
             assert_eq!(violations(period(mobility, None), &ended, Some(CauseKind::Links)), 0);
+        }
+    }
+
+    #[test]
+    fn an_instance_may_be_given_up_only_if_its_dependency_was_down_for_all_of_its_life() {
+        let tasks = vec!["t10000".into()];
+        let period = Protection { service: "db", mobility: Mobility::Kept, tasks, from_ms: 1_000, until_ms: None };
+        let expectations =
+            Expectations { protections: vec![period], dependencies: vec![("db", "store")], ..Default::default() };
+        for (from_ms, until_ms, expected) in
+            [(0, Some(9_000), 0), (51_000, None, 0), (0, Some(11_000), 1), (49_000, None, 1), (0, None, 1)]
+        {
+            let store = TaskRun { service: "store".into(), ..task_run(1, "w2", from_ms, until_ms) };
+            let runs = [task_run(1, "w1", 10_000, Some(50_000)), store];
+            assert_eq!(violations(expectations.clone(), &runs, None), expected, "{from_ms} to {until_ms:?}");
         }
     }
 
