@@ -29,8 +29,7 @@ struct Lines {
 impl Lines {
     fn push(&mut self, mut line: String) {
         if line.len() > MAX_LINE_BYTES {
-            let end = (0..=MAX_LINE_BYTES).rev().find(|at| line.is_char_boundary(*at)).unwrap_or(0);
-            line.truncate(end);
+            line.truncate(line.floor_char_boundary(MAX_LINE_BYTES));
             line.push_str(" (cut)");
         }
         self.bytes += line.len();

@@ -102,8 +102,7 @@ impl Mark {
         if crc != crc32fast::hash(body).to_le_bytes() {
             return None;
         }
-        let mut numbers =
-            body[8..].chunks_exact(8).map(|number| u64::from_le_bytes(number.try_into().unwrap_or_default()));
+        let mut numbers = body[8..].as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let mut number = || numbers.next();
         let (term, last_term, count) = (number()?, number()?, number()?);
         let last = count.checked_sub(1).map(|index| EntryId { term: last_term, index });

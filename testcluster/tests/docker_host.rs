@@ -213,7 +213,10 @@ async fn a_cluster_that_ends_leaves_the_image_to_one_that_starts() {
         let (released, provided) = tokio::join!(echo::release_image(&ending), start);
         released.and(provided).expect("both succeed");
         for name in [echo::image(), "goat-echo:1"] {
-            assert!(machine().inspect_image(name).await.is_ok(), "{name} is missing in round {requests}");
+            assert!(
+                machine().inspect_image(name, None::<query::InspectImageOptions>).await.is_ok(),
+                "{name} is missing in round {requests}"
+            );
         }
         std::mem::swap(&mut ending, &mut starting);
     }

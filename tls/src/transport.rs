@@ -102,6 +102,7 @@ impl Transport {
     }
 }
 
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange, which docs/gaps.md lists")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

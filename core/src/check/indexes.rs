@@ -70,7 +70,7 @@ fn check_nodes(state: &State, rows: &Rows<'_>, wrong: &mut impl FnMut(String)) {
         }
         let has_number = node.number > 0;
         if has_number == state.has_first_format()
-            || state.node_by_number(node.number).map(|found| found.id) != Some(node.id).filter(|_| has_number)
+            || state.node_by_number(node.number).map(|found| found.id) != has_number.then_some(node.id)
         {
             wrong(format!("the number of node {}", node.id));
         }

@@ -4,8 +4,7 @@
 pub fn truncated(mut text: String, max_bytes: usize) -> String {
     const ELLIPSIS: &str = "…";
     if text.len() > max_bytes {
-        let end = (0..=max_bytes - ELLIPSIS.len()).rev().find(|end| text.is_char_boundary(*end));
-        text.truncate(end.unwrap_or(0));
+        text.truncate(text.floor_char_boundary(max_bytes - ELLIPSIS.len()));
         text.push_str(ELLIPSIS);
     }
     text

@@ -68,7 +68,7 @@ pub fn read(
     if bytes > MAX_SPEC_BYTES {
         return Err(refuse("spec", format_args!("{bytes} bytes are over the limit of {MAX_SPEC_BYTES}; use configs")));
     }
-    let submitted = to_json(&submitted);
+    let submitted = value(&submitted);
     if let Some(current) = current {
         let visible = write(state, current);
         let differs = |path| {
@@ -96,7 +96,7 @@ fn read_name(name: Option<String>, current: Option<&ServiceSpec>) -> Result<Stri
 
 /// Returns a spec as Docker's clients see it.
 pub fn write(state: &State, spec: &ServiceSpec) -> Value {
-    let mut written = to_json(&write_fields(state, spec, false));
+    let mut written = value(&write_fields(state, spec, false));
     container::write_same_options(&spec.container, &mut written["TaskTemplate"]);
     if let Some(differences) = spec.annotations.get(DIFFERENCES) {
         kept::restore(&mut written, differences);
@@ -107,7 +107,7 @@ pub fn write(state: &State, spec: &ServiceSpec) -> Value {
 /// Like [`write()`], with the values that apply to fields which are not set.
 pub(super) fn write_with_defaults(state: &State, spec: &ServiceSpec) -> Value {
     let mut written = write(state, spec);
-    let defaults = to_json(&write_fields(state, spec, true));
+    let defaults = value(&write_fields(state, spec, true));
     let paths = [
         "/UpdateConfig",
         "/RollbackConfig",
@@ -115,17 +115,6 @@ pub(super) fn write_with_defaults(state: &State, spec: &ServiceSpec) -> Value {
         "/TaskTemplate/ContainerSpec/StopGracePeriod",
     ];
     paths.iter().for_each(|path| kept::fill(&mut written, &defaults, path));
-    written
-}
-
-fn to_json(spec: &docker::ServiceSpec) -> Value {
-    let mut written = value(spec);
-    // Docker's description of its API spells this field differently than Docker.
-    if let Some(Value::Object(container)) = written.pointer_mut("/TaskTemplate/ContainerSpec")
-        && let Some(check) = container.remove("HealthCheck")
-    {
-        container.insert("Healthcheck".into(), check);
-    }
     written
 }
 

@@ -18,7 +18,7 @@ use super::request::Call;
 use super::response::{self, Reply, time, value, version as object_version};
 use super::{keys, new_request_id, out_of_sequence};
 
-/// The minor versions of the API: from the first with services to the one that `bollard-stubs` describes.
+/// The minor versions of the API: from the first with services to the newest whose fields the routes fill.
 pub(super) const API_VERSIONS: RangeInclusive<u32> = 24..=53;
 const VERSION: &str = concat!("goat-", env!("CARGO_PKG_VERSION"));
 

@@ -50,8 +50,7 @@ convert_fields! {
 pub fn truncate(mut text: String, most: usize) -> String {
     const MARK: &str = "...";
     if text.len() > most {
-        let end = (0..=most - MARK.len()).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-        text.truncate(end);
+        text.truncate(text.floor_char_boundary(most - MARK.len()));
         text.push_str(MARK);
     }
     text

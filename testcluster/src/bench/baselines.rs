@@ -70,6 +70,7 @@ async fn start_container(client: &bollard::Docker, name: String) -> Result<(), E
     client
         .start_container(&created.id, None::<query::StartContainerOptions>)
         .await
+        .map(drop)
         .map_err(Error::docker("start a container"))
 }
 

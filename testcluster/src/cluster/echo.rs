@@ -192,7 +192,7 @@ async fn remove(client: &Docker, name: &str) -> Result<(), Error> {
 
 /// Builds the image on a daemon if it does not exist there.
 pub async fn ensure_image_at(client: &Docker, binaries: &Path) -> Result<(), Error> {
-    match client.inspect_image(image()).await {
+    match client.inspect_image(image(), None::<query::InspectImageOptions>).await {
         Ok(_) => return Ok(()),
         Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {}
         Err(error) => return Err(Error::docker("look for the image of echo")(error)),

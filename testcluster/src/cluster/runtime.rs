@@ -4,15 +4,14 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bollard::{BollardRequest, Docker, query_parameters as query};
-use hyper::Uri;
+use bollard::{Docker, query_parameters as query};
 
 use super::layout::{Layout, Member, RuntimeKind};
 use crate::Error;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_API: (u32, u32) = (1, 41);
-const CALL_SECS: u64 = 60;
+const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The socket of the system's daemon.
 const SYSTEM_SOCKET: &str = "/var/run/docker.sock";
 const DOCKER_HOST: &str = "DOCKER_HOST";
@@ -78,37 +77,15 @@ pub fn docker_of(layout: &Layout, worker: Member) -> Result<Docker, Error> {
     layout.docker_socket(worker).map_or_else(docker, |socket| docker_at(&socket))
 }
 
+/// The client names no version of the API, so that the daemon uses its newest one.
 fn docker_at(socket: &Path) -> Result<Docker, Error> {
-    let socket = socket.display().to_string();
-    let client = Docker::connect_with_unix(&socket, CALL_SECS, bollard::API_DEFAULT_VERSION);
-    Ok(client.map_err(Error::docker("connect"))?.with_request_modifier(unversioned))
+    let client = Docker::connect_with_host(&format!("unix://{}", socket.display()));
+    Ok(client.map_err(Error::docker("connect"))?.with_timeout(CALL_TIMEOUT))
 }
 
 /// Removes a container with its volumes, also if it is running.
 pub async fn remove_container(client: &Docker, id: &str) -> Result<(), bollard::errors::Error> {
     client.remove_container(id, Some(query::RemoveContainerOptionsBuilder::default().force(true).v(true).build())).await
-}
-
-/// Removes the API version from the path of a request, so that the daemon uses its newest version. bollard 0.21.1 sends
-/// no version, but a later release may send one that the daemon does not support.
-fn unversioned(mut request: BollardRequest) -> BollardRequest {
-    let mut parts = request.uri().clone().into_parts();
-    let path = parts.path_and_query.as_ref().and_then(|path| without_version(path.as_str()));
-    if let Some(Ok(path)) = path.map(str::parse) {
-        parts.path_and_query = Some(path);
-        if let Ok(uri) = Uri::from_parts(parts) {
-            *request.uri_mut() = uri;
-        }
-    }
-    request
-}
-
-/// Returns `/info` for `/v1.41/info`, or `None` if the path has no version.
-fn without_version(path: &str) -> Option<&str> {
-    let rest = path.strip_prefix("/v")?;
-    let end = rest.find('/')?;
-    let (major, minor) = rest[..end].split_once('.')?;
-    [major, minor].iter().all(|number| number.parse::<u32>().is_ok()).then(|| &rest[end..])
 }
 
 /// Checks whether containers can run on this machine. The error is the reason why not.
@@ -171,13 +148,5 @@ mod tests {
             let error = socket(Some(host), SYSTEM_SOCKET).expect_err("not a socket").to_string();
             assert!(error.contains(host) && error.contains("--runtime process"), "{error}");
         }
-    }
-
-    #[test]
-    fn the_api_version_is_removed_from_request_paths() {
-        assert_eq!(without_version("/v1.53/containers/json?all=true"), Some("/containers/json?all=true"));
-        assert_eq!(without_version("/volumes/v1.5/x"), None);
-        assert_eq!(without_version("/version"), None);
-        assert_eq!(without_version("/v1.x/y"), None);
     }
 }

@@ -63,18 +63,12 @@ pub struct Verdict {
 
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The text of a panic. (`payload_as_str` needs Rust 1.91.)
-fn text_of<'a>(info: &'a panic::PanicHookInfo<'_>) -> Option<&'a str> {
-    let payload = info.payload();
-    payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(String::as_str))
-}
-
 /// Records panics of simulated programs, which are violations. A panic in a task ends only that task, so nothing else
 /// would report it.
 fn record_panics() {
     let previous = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
-        if text_of(info).is_some_and(|text| text.starts_with(duty_faults::PANIC_PREFIX)) {
+        if info.payload_as_str().is_some_and(|text| text.starts_with(duty_faults::PANIC_PREFIX)) {
             return;
         }
         PANICS.lock().push(info.to_string().replace('\n', " "));

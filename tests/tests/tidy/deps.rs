@@ -27,14 +27,14 @@ fn an_outdated_toolchain_is_reported_before_the_build() {
     let deps_error = |cargo: &str, rustc: &str| deps_error(dir.path(), cargo, rustc);
     let old = deps_error("echo cargo 1.65.0", "echo rustc 1.63.0").expect("too old");
     assert!(
-        old.contains("cargo is version 1.65.0") && old.contains("1.88 or newer") && old.contains("rustup"),
+        old.contains("cargo is version 1.65.0") && old.contains("1.100 or newer") && old.contains("rustup"),
         "{old}"
     );
-    let mixed = deps_error("echo 'cargo 1.90.0 (840b83a10 2025-07-30)'", "echo rustc 1.85.0").expect("too old");
-    assert!(mixed.contains("rustc is version 1.85.0"), "{mixed}");
+    let mixed = deps_error("echo 'cargo 1.100.0 (840b83a10 2026-11-12)'", "echo rustc 1.99.0").expect("too old");
+    assert!(mixed.contains("rustc is version 1.99.0"), "{mixed}");
     let none = deps_error("echo error: no default is configured >&2; exit 1", "true").expect("unusable");
     assert!(none.contains("`cargo --version` fails (error: no default is configured)"), "{none}");
-    for version in ["1.88.0", "1.88.1", "1.100.0", "2.0.0", "1.97.0-nightly"] {
+    for version in ["1.100.0", "1.100.1", "1.101.0", "2.0.0", "1.102.0-nightly"] {
         let newer = deps_error(&format!("echo cargo {version}"), &format!("echo rustc {version}"));
         assert_eq!(newer, None, "{version}");
     }

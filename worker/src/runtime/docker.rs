@@ -373,7 +373,12 @@ impl Runtime for DockerRuntime {
     }
 
     async fn has_image(&self, reference: &str) -> Result<bool, Error> {
-        Ok(timeouts::call_if_exists(timeouts::INSPECT, self.client()?.inspect_image(reference)).await?.is_some())
+        Ok(timeouts::call_if_exists(
+            timeouts::INSPECT,
+            self.client()?.inspect_image(reference, None::<query::InspectImageOptions>),
+        )
+        .await?
+        .is_some())
     }
 
     async fn images(&self) -> Result<Vec<ImageInfo>, Error> {

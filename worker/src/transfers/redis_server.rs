@@ -60,7 +60,7 @@ impl<'a> Server<'a> {
     pub fn part_of(&self, name: &str) -> Option<PathBuf> {
         let dir = self.dir().read_link().ok()?;
         let (target, volume) = dir.ancestors().find_map(|it| self.container.volumes.get_key_value(it.to_str()?))?;
-        Some(volume.subpath.join(dir.strip_prefix(target).ok()?)).filter(|_| volume.name == name)
+        (volume.name == name).then_some(volume.subpath.join(dir.strip_prefix(target).ok()?))
     }
 
     /// Returns the name of the container's main program if the stop signal ends with that.

@@ -133,7 +133,7 @@ impl Daemon {
     }
 
     pub fn client(&self) -> Docker {
-        Docker::connect_with_unix(&self.socket(), 60, bollard::API_DEFAULT_VERSION).expect("a client")
+        Docker::connect_with_host(&format!("unix://{}", self.socket())).expect("a client")
     }
 
     /// Returns the runtime of node 1, without an agent.
@@ -282,7 +282,7 @@ impl Daemon {
     }
 
     pub async fn has_image(&self, reference: &str) -> bool {
-        self.client().inspect_image(reference).await.is_ok()
+        self.client().inspect_image(reference, None::<query::InspectImageOptions>).await.is_ok()
     }
 }
 

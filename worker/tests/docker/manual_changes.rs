@@ -21,7 +21,7 @@ async fn restart(client: &Docker, container: &str) -> Result<(), bollard::errors
 }
 
 async fn start(client: &Docker, container: &str) -> Result<(), bollard::errors::Error> {
-    client.start_container(container, None::<query::StartContainerOptions>).await
+    client.start_container(container, None::<query::StartContainerOptions>).await.map(drop)
 }
 
 /// Restarts the container and waits until the task has ended. From then on its container must not run.

@@ -127,7 +127,7 @@ async fn serve(mut client: UnixStream, real: &Path, state: &Mutex<ProxyState>) -
         let version = serde_json::json!({ "Version": release.name, "ApiVersion": newest, "MinAPIVersion": oldest });
         return answer(&mut client, "200 OK", &version).await;
     }
-    let docker = || Docker::connect_with_unix(&real.display().to_string(), 60, bollard::API_DEFAULT_VERSION);
+    let docker = || Docker::connect_with_host(&format!("unix://{}", real.display()));
     if bare == "/info" {
         let mut info = docker().expect("a client").info().await.map_err(std::io::Error::other)?;
         info.security_options.get_or_insert_default().push("name=rootless".into());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bollard::query_parameters as query;
 use goat_worker::runtime::Runtime;
 
 use crate::daemon::{self, Daemon, IMAGE, Options};
@@ -12,7 +13,8 @@ const BALLAST: usize = 4 << 20;
 
 /// The digest with which an image was pulled.
 async fn digest(daemon: &Daemon, reference: &str) -> String {
-    let image = daemon.client().inspect_image(reference).await.expect("the image exists");
+    let image =
+        daemon.client().inspect_image(reference, None::<query::InspectImageOptions>).await.expect("the image exists");
     image.repo_digests.expect("it was pulled").pop().expect("it has a digest")
 }
 
@@ -57,7 +59,9 @@ async fn a_tag_that_has_moved_is_pulled_again_only_with_the_policy_always() {
     let image = registry.image("app:1");
     let mut worker = Worker::start(&daemon).await;
     let pull = |policy: &str| Job { pull: policy.into(), ..Job::endless(&image) };
-    let present = async || daemon.client().inspect_image(&image).await.expect("the image exists").id;
+    let present = async || {
+        daemon.client().inspect_image(&image, None::<query::InspectImageOptions>).await.expect("the image exists").id
+    };
     daemon.build("built:1", BALLAST).await;
     daemon.push_to(&registry, "built:1", "app", "1").await;
     assert_eq!(worker.fails(pull("never")).await, "image-missing");

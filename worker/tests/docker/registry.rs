@@ -22,8 +22,6 @@ pub const USER: &str = "alice";
 pub const PASSWORD: &str = "Why???not~~~this>>>one";
 /// The password in the form of an htpasswd file.
 const PASSWORD_HASH: &str = "$2b$04$N3WUWRimTEkUj4qcicCUHeoBUBQOLaGrK72PMnoKupmC7YnYRuGii";
-/// The user who pushes, with the password `secret`: bollard cannot send the other one.
-const PUSHER: &str = "bob:$2b$04$Tp9D9kxlRPNbqFC9YrkajuuCi2fZMNp3geIFwsbJGZ/o3hwNwKtkS";
 
 pub struct Registry {
     _dir: tempfile::TempDir,
@@ -42,7 +40,7 @@ impl Registry {
             path("storage")
         );
         if access == Access::User {
-            std::fs::write(path("htpasswd"), format!("{USER}:{PASSWORD_HASH}\n{PUSHER}\n")).expect("written");
+            std::fs::write(path("htpasswd"), format!("{USER}:{PASSWORD_HASH}\n")).expect("written");
         }
         if access != Access::Everybody {
             config.push_str(&format!("auth: {{htpasswd: {{realm: test, path: {}}}}}\n", path("htpasswd")));
@@ -72,8 +70,8 @@ impl Registry {
     /// The credentials for pushes.
     pub fn credentials(&self) -> Option<DockerCredentials> {
         let credentials = || DockerCredentials {
-            username: Some("bob".into()),
-            password: Some("secret".into()),
+            username: Some(USER.into()),
+            password: Some(PASSWORD.into()),
             ..DockerCredentials::default()
         };
         (self.access == Access::User).then(credentials)

@@ -27,11 +27,11 @@ pub(crate) fn pack<'a>(hashes: impl Iterator<Item = (&'a u64, &'a u128)>) -> Vec
 }
 
 fn unpack(bytes: &[u8]) -> Hashes {
-    let known = |item: &[u8]| {
+    let known = |item: &[u8; KNOWN_BYTES]| {
         let (number, hash) = item.split_first_chunk()?;
         Some((u64::from_le_bytes(*number), u128::from_le_bytes(hash.try_into().ok()?)))
     };
-    bytes.chunks_exact(KNOWN_BYTES).filter_map(known).collect()
+    bytes.as_chunks().0.iter().filter_map(known).collect()
 }
 
 /// Returns the hash of a list of hashes.

@@ -51,14 +51,14 @@ pub(super) fn read(reader: &mut Reader<'_>, from: &mut ContainerSpec, spec: &mut
         return Err(refuse("Isolation", "exists only on Windows; remove it"));
     }
     read_converted_options(from, &mut spec.container)?;
-    let has_test = from.health_check.iter().flat_map(|check| &check.test).any(|test| !test.is_empty());
+    let has_test = from.healthcheck.iter().flat_map(|check| &check.test).any(|test| !test.is_empty());
     match reader.current.and_then(|current| current.health.as_ref()).filter(|check| is_hidden(check) && !has_test) {
         Some(hidden) => {
             // Without its probe, the check must not appear in the spec that clients read back.
-            spec.health = Some(with_times(hidden, &from.health_check.take().unwrap_or_default())?);
+            spec.health = Some(with_times(hidden, &from.healthcheck.take().unwrap_or_default())?);
             Ok(())
         }
-        None => from.health_check.as_ref().map_or(Ok(()), |check| read_health(reader, check, spec)),
+        None => from.healthcheck.as_ref().map_or(Ok(()), |check| read_health(reader, check, spec)),
     }
 }
 
@@ -244,7 +244,7 @@ pub(super) fn write(spec: &ServiceSpec, has_defaults: bool) -> ContainerSpec {
         privileges: set(&write_privileges(&options.security_opts)),
         stop_grace_period: (has_defaults || spec.stop_grace_ms != DEFAULT_STOP_GRACE_MS)
             .then(|| nanos(spec.stop_grace_ms)),
-        health_check: write_health(spec),
+        healthcheck: write_health(spec),
         hosts: set(&hosts.map(|(name, address)| format!("{address} {name}")).collect()),
         init: set(&spec.init),
         ulimits: set(&options.ulimits.iter().cloned().map(ulimit).collect()),

@@ -91,8 +91,8 @@ pub async fn perform(
     match action {
         ManualAction::Restart => client.restart_container(id, Some(restart(0))).await,
         ManualAction::RestartGently => client.restart_container(id, Some(restart(5))).await,
-        ManualAction::Start => client.start_container(id, None::<query::StartContainerOptions>).await,
-        ManualAction::Stop => client.stop_container(id, None::<query::StopContainerOptions>).await,
+        ManualAction::Start => client.start_container(id, None::<query::StartContainerOptions>).await.map(drop),
+        ManualAction::Stop => client.stop_container(id, None::<query::StopContainerOptions>).await.map(drop),
         ManualAction::Kill => client.kill_container(id, None::<query::KillContainerOptions>).await,
         ManualAction::Pause => {
             client.pause_container(id).await?;

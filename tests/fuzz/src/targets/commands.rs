@@ -164,8 +164,7 @@ fn steps(state: &State, target: u8, a: u8, b: u8) -> Vec<Step> {
 pub(super) fn apply(bytes: &[u8]) {
     let (mut one, mut other) = (State::new(), State::new());
     let restart_at = bytes.len() / 8;
-    for (number, choice) in bytes.chunks_exact(4).take(400).enumerate() {
-        let choice = [choice[0], choice[1], choice[2], choice[3]];
+    for (number, &choice) in bytes.as_chunks::<4>().0.iter().take(400).enumerate() {
         let Some(action) = action(&one, choice) else { continue };
         let request = (choice[0] >= 128).then(|| RequestId::from_bits(u64::from(choice[3] % 8)));
         let command = Command { now_ms: 1_000 * number as u64, request, action };

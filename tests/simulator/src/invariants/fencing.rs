@@ -50,7 +50,7 @@ pub(super) fn follow(world: &mut World, changes: &ChangeSet) {
         let policy = service.spec.on_disconnect();
         let has_changed = history.policies.insert(service.id, policy).is_some_and(|before| before != policy);
         for task in state.tasks_of_service(service.id) {
-            history.removed.extend(Some(task.id).filter(|_| service.removed && task.lease.is_awaited));
+            history.removed.extend((service.removed && task.lease.is_awaited).then_some(task.id));
             // Earlier formats do not wait for workers to learn of a policy.
             if (has_changed && !has_task_leases) || (task.state == TaskState::Lost && is_lenient(task)) {
                 history.given_up.insert(task.id);
@@ -60,13 +60,13 @@ pub(super) fn follow(world: &mut World, changes: &ChangeSet) {
     for change in &changes.tasks {
         let Some(task) = state.task(change.task) else { continue };
         let is_new = task.state == TaskState::Assigned && matches!(change.from, None | Some(TaskState::Pending));
-        history.unrivalled.extend(Some(task.id).filter(|_| is_new && has_task_leases));
-        history.may_be_second.extend(Some(task.id).filter(|_| is_new && is_lenient(task)));
+        history.unrivalled.extend((is_new && has_task_leases).then_some(task.id));
+        history.may_be_second.extend((is_new && is_lenient(task)).then_some(task.id));
         let is_given_up =
             task.state == TaskState::Lost && (is_lenient(task) || history.was_replaced_leniently(state, task));
-        history.given_up.extend(Some(task.id).filter(|_| is_given_up));
+        history.given_up.extend(is_given_up.then_some(task.id));
         let is_removed = state.service(task.service).is_some_and(|service| service.removed);
-        history.removed.extend(Some(task.id).filter(|_| is_removed && task.lease.is_awaited));
+        history.removed.extend((is_removed && task.lease.is_awaited).then_some(task.id));
     }
     history.unrivalled.retain(|id| state.task(*id).is_some_and(|task| is_unrivalled(state, task)));
     for machine in world.machines.iter().filter(|machine| state.node(machine.id).is_none()) {

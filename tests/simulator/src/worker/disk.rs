@@ -101,7 +101,7 @@ pub(crate) fn report(world: &mut World, manager: usize, term: u64, node: NodeId)
     let Some(machine) = world.machines.iter().find(|machine| machine.id == node) else { return };
     let found = machine.disk.contents.iter().map(|(name, creator)| FoundVolume {
         name: name.clone(),
-        creator: Some(*creator).filter(|_| volume::split_path_record(name).is_none()),
+        creator: volume::split_path_record(name).is_none().then_some(*creator),
         is_empty: false,
         life: machine.disk.data.get(name).and_then(|data| data.label),
         last_use: machine.disk.uses.get(name).copied().unwrap_or_default(),

@@ -145,7 +145,7 @@ pub(super) fn from_summary(summary: ContainerSummary) -> Option<ObservedTask> {
             started_at_ms: summary.created.map_or(0, |seconds| seconds.max(0) as u64 * 1_000),
             is_paused: state == Listed::PAUSED,
         },
-        Listed::EXITED | Listed::DEAD => ObservedState::Ended(None),
+        Listed::EXITED | Listed::STOPPED | Listed::DEAD => ObservedState::Ended(None),
         // A container that is being removed counts as gone.
         Listed::REMOVING | Listed::EMPTY => return None,
     };
@@ -158,7 +158,7 @@ pub(super) fn from_inspect(response: ContainerInspectResponse) -> Option<Observe
     let inspected = response.state?;
     let state = match inspected.status? {
         Status::CREATED => ObservedState::Created,
-        Status::EXITED | Status::DEAD => ObservedState::Ended(Some(exit(&inspected))),
+        Status::EXITED | Status::STOPPED | Status::DEAD => ObservedState::Ended(Some(exit(&inspected))),
         status => ObservedState::Running {
             started_at_ms: time_ms(inspected.started_at.as_deref()).unwrap_or(0),
             is_paused: status == Status::PAUSED,

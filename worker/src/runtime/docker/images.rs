@@ -107,13 +107,15 @@ async fn fetch(
     policy: PullPolicy,
 ) -> Result<(), Error> {
     let client = &source.client;
-    let present = with_timeout(timeouts::INSPECT, client.inspect_image(&image)).await.ok();
+    let present =
+        with_timeout(timeouts::INSPECT, client.inspect_image(&image, None::<query::InspectImageOptions>)).await.ok();
     if present.is_some() && policy != PullPolicy::Always {
         return Ok(());
     }
     pull(&source, &image).await?;
     // An image that was present before is not this worker's to remove.
-    if let Ok(pulled) = with_timeout(timeouts::INSPECT, client.inspect_image(&image)).await
+    if let Ok(pulled) =
+        with_timeout(timeouts::INSPECT, client.inspect_image(&image, None::<query::InspectImageOptions>)).await
         && present.is_none_or(|present| present.id != pulled.id)
     {
         let id = pulled.id.unwrap_or_default();
@@ -133,7 +135,7 @@ fn canonical_if_pinned(image: &str) -> String {
 async fn add_tag(client: &Docker, pulled_images: &PulledImages, image: &str, id: String) {
     let ImageReference { name, tag: Some(tag), digest: Some(_) } = ImageReference::split(image) else { return };
     let tagged = format!("{name}:{tag}");
-    match with_timeout(timeouts::INSPECT, client.inspect_image(&tagged)).await {
+    match with_timeout(timeouts::INSPECT, client.inspect_image(&tagged, None::<query::InspectImageOptions>)).await {
         Ok(other) if other.id.is_some() && other.id == pulled_images.id_of(&tagged) => {}
         Err(error) if error.is_not_found() => {}
         _ => return,
@@ -148,7 +150,7 @@ async fn add_tag(client: &Docker, pulled_images: &PulledImages, image: &str, id:
 /// Returns the digest that the tag of an image has in its registry.
 pub(super) async fn resolve(source: &ImageSource, image: &str) -> Result<String, Error> {
     let client = &source.client;
-    let local = with_timeout(timeouts::INSPECT, client.inspect_image(image)).await;
+    let local = with_timeout(timeouts::INSPECT, client.inspect_image(image, None::<query::InspectImageOptions>)).await;
     // An image that was pushed to another registry has a digest there.
     let repository = ImageReference::split(image).short_name();
     let has_digest = |digest: &String| digest.split('@').next() == Some(repository);

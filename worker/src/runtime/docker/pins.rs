@@ -169,7 +169,7 @@ async fn start(runtime: &DockerRuntime, name: &str, body: ContainerCreateBody) -
     let created =
         with_timeout(timeouts::START, client.create_container(Some(options), body)).await.map_err(into_exec_error)?;
     let start = client.start_container(&created.id, None::<query::StartContainerOptions>);
-    with_timeout(timeouts::START, start).await.map_err(into_exec_error)
+    with_timeout(timeouts::START, start).await.map(drop).map_err(into_exec_error)
 }
 
 fn body(image: String, volume: Option<&str>, labels: HashMap<String, String>) -> ContainerCreateBody {

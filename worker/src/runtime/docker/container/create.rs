@@ -173,11 +173,15 @@ pub(crate) async fn health_check(
     if own.as_ref().map_or(request.spec.container.no_healthcheck, |own| own.probe != HealthProbe::Image) {
         return Ok(own);
     }
-    let image =
-        match timeouts::with_timeout(timeouts::INSPECT, runtime.client()?.inspect_image(&request.spec.image)).await {
-            Err(error) if error.is_not_found() => return Err(Error::ImageMissing),
-            found => found.map_err(DockerError::into_create_error)?.config.unwrap_or_default(),
-        };
+    let image = match timeouts::with_timeout(
+        timeouts::INSPECT,
+        runtime.client()?.inspect_image(&request.spec.image, None::<query::InspectImageOptions>),
+    )
+    .await
+    {
+        Err(error) if error.is_not_found() => return Err(Error::ImageMissing),
+        found => found.map_err(DockerError::into_create_error)?.config.unwrap_or_default(),
+    };
     let check = image.healthcheck.unwrap_or_default();
     let argv = match check.test.as_deref().unwrap_or_default() {
         [form, words @ ..] if form == "CMD" => words.to_vec(),

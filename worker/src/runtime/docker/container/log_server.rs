@@ -64,6 +64,6 @@ async fn try_driver(
     runtime.remove_by_name(&created.id).await?;
     match started {
         Err(DockerError::Response { message, .. }) if !message.contains(DRIVER_FAILURE) => Ok(()),
-        started => started.map_err(DockerError::into_start_error),
+        started => started.map(drop).map_err(DockerError::into_start_error),
     }
 }

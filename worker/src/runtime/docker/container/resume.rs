@@ -22,7 +22,8 @@ pub(crate) async fn image(runtime: &DockerRuntime, request: &StartRequest) -> Re
     };
     let client = runtime.client()?;
     for name in [request.spec.image.clone(), id.clone()] {
-        let found = call_if_exists(timeouts::INSPECT, client.inspect_image(&name)).await?;
+        let found =
+            call_if_exists(timeouts::INSPECT, client.inspect_image(&name, None::<query::InspectImageOptions>)).await?;
         if found.is_some_and(|found| found.id.as_ref() == Some(&id)) {
             return Ok(Some(name));
         }

@@ -5,8 +5,8 @@
 //!        MIN ──────────────── MAX             supported by this runtime
 //! result: the newest version that both support; if there is none, the daemon cannot be used, and the error says why
 //! ```
-//! bollard 0.21.1 omits the version from every path, so that the daemon uses its newest one; a later bollard may name
-//! the version that it was built with. Neither is wanted here. The version is negotiated each time the runtime starts
+//! bollard fixes the version of a client when it connects, which is not wanted here. It is given `MIN`, so that it assumes nothing
+//! that an old daemon lacks, and each request then gets the real version. That is negotiated each time the runtime starts
 //! to watch the daemon's events, and so whenever a daemon comes back as another release. Until then the daemon rejects
 //! requests with an unsupported version, which is treated like a daemon that is down ([`is_version_refused`]).
 
@@ -65,8 +65,7 @@ impl NegotiatedVersion {
         let version = ClientVersion { major_version: MIN.0, minor_version: MIN.1 };
         let negotiated = self.clone();
         let client = Docker::connect_with_unix(socket, REQUEST_TIMEOUT_S, &version).map_err(Error::unreachable)?;
-        Ok(client
-            .with_request_modifier(move |request| with_version(with_readable_login(request), *negotiated.0.lock())))
+        Ok(client.with_request_modifier(move |request| with_version(request, *negotiated.0.lock())))
     }
 }
 
@@ -85,16 +84,6 @@ fn choose_version(newest: Option<&str>, oldest: Option<&str>) -> Result<Version,
         }
         _ => Ok(newest.min(MAX)),
     }
-}
-
-/// bollard 0.21.1 encodes a login with the standard alphabet of base64. Docker reads that of URLs, and pulls anonymously if
-/// that fails.
-fn with_readable_login(mut request: BollardRequest) -> BollardRequest {
-    if let Some(login) = request.headers_mut().get_mut("x-registry-auth") {
-        let text = String::from_utf8_lossy(login.as_bytes()).replace('+', "-").replace('/', "_");
-        *login = text.parse().expect("the replacements are valid in headers");
-    }
-    request
 }
 
 /// Puts the version into the request's path, or removes it: requests that determine the version must not name one.

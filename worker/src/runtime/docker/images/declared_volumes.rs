@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
-use bollard::Docker;
+use bollard::{Docker, query_parameters as query};
 use parking_lot::Mutex;
 
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
@@ -26,7 +26,8 @@ impl DeclaredVolumes {
             if let Some(paths) = known.remove(&id) {
                 present.insert(id, paths);
             } else if Instant::now() < deadline
-                && let Ok(image) = with_timeout(timeouts::INSPECT, client.inspect_image(&id)).await
+                && let Ok(image) =
+                    with_timeout(timeouts::INSPECT, client.inspect_image(&id, None::<query::InspectImageOptions>)).await
             {
                 present.insert(id, as_mounted(&image.config.and_then(|config| config.volumes).unwrap_or_default()));
             }

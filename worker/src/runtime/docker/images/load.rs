@@ -30,7 +30,10 @@ pub(super) async fn load(
     image: String,
     digest: Hash,
 ) -> Result<(), Error> {
-    if with_timeout(timeouts::INSPECT, source.client.inspect_image(&image)).await.is_ok() {
+    if with_timeout(timeouts::INSPECT, source.client.inspect_image(&image, None::<query::InspectImageOptions>))
+        .await
+        .is_ok()
+    {
         return Ok(());
     }
     let archive = source.pushed.archive(digest).await.map_err(unavailable)?;

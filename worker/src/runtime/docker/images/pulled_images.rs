@@ -135,7 +135,8 @@ async fn prune_image(
     used_at: &BTreeSet<String>,
     unused_for: Duration,
 ) -> Result<PruneDecision, Error> {
-    let image = call_if_exists(timeouts::INSPECT, client.inspect_image(reference)).await?;
+    let image =
+        call_if_exists(timeouts::INSPECT, client.inspect_image(reference, None::<query::InspectImageOptions>)).await?;
     let Some(image) = image.filter(|image| image.id.as_ref() == Some(&pulled.id)) else {
         return Ok(PruneDecision::NotOurs);
     };
