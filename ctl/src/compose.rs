@@ -189,6 +189,19 @@ fn read_options(root: &Field<'_>, rules: Rules) -> StackOptions {
     options
 }
 
+/// Warns of the options of included files that the project does not have itself.
+fn warn_about_included_options(root: &Field<'_>, project: &Project) {
+    let own = project.root.get("x-goat");
+    let included = project.omitted.iter().filter(|(key, _)| key == "x-goat");
+    for (key, option) in included.flat_map(|(_, options)| options.entries()) {
+        let is_repeated = option.text().is_some() && own.and_then(|own| own.get(key)?.text()) == option.text();
+        if ["ports", "paths", ignored::KEY].contains(&key.as_str()) && !is_repeated {
+            let place = &option.position;
+            root.warn(format!("x-goat.{key} at {place} has no effect in an included file; put it into the main file"));
+        }
+    }
+}
+
 fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: ImplicitNetwork) -> Option<Stack> {
     for (key, field) in root.options() {
         // `version` is obsolete: every version has the same meaning.
@@ -196,6 +209,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
             field.error("is not a key of a Compose file that GOAT supports; check its spelling and indentation");
         }
     }
+    warn_about_included_options(root, project);
     if !project.missing.is_empty() {
         let names = Vec::from_iter(project.missing.iter().map(String::as_str)).join(", ");
         root.warn(format!("these variables are not set, so their values are empty: {names}"));

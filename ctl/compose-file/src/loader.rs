@@ -21,6 +21,7 @@ pub struct Loader {
     /// Names of files are shown relative to this directory.
     working_dir: PathBuf,
     pub missing: BTreeSet<String>,
+    pub omitted: Vec<(String, Node)>,
     budget: Budget,
     files_left: usize,
     /// The files that are being included, and the services that are being extended.
@@ -29,8 +30,15 @@ pub struct Loader {
 
 impl Loader {
     pub fn new(working_dir: &Path) -> Self {
-        let (missing, chain) = Default::default();
-        Self { working_dir: working_dir.to_owned(), missing, budget: Budget::new(), files_left: MAX_FILES, chain }
+        let (missing, omitted, chain) = Default::default();
+        Self {
+            working_dir: working_dir.to_owned(),
+            missing,
+            omitted,
+            budget: Budget::new(),
+            files_left: MAX_FILES,
+            chain,
+        }
     }
 
     pub fn shown(&self, path: &Path) -> String {
@@ -139,6 +147,7 @@ impl Loader {
         let Some(mut included) = root else { return Ok(()) };
         finish(&mut included, &[]);
         let sections = SECTIONS.iter().filter_map(|name| Some(((*name).to_owned(), included.remove(name)?))).collect();
+        self.omitted.extend_from_slice(included.entries());
         let own = std::mem::replace(document, document.with(Value::Mapping(sections)));
         merge(document, own, &[])
     }

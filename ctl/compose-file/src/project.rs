@@ -49,6 +49,8 @@ pub struct Project {
     pub variables: Rc<Variables>,
     /// Variables that were used although they have no value.
     pub missing: BTreeSet<String>,
+    /// The top-level keys of included files that do not enter the project, such as `name` and extensions.
+    pub omitted: Vec<(String, Node)>,
     profiles: Vec<String>,
 }
 
@@ -89,7 +91,8 @@ impl Project {
             [] => listed.map(|profile| profile.trim().to_owned()).collect(),
             given => given.to_vec(),
         };
-        Ok(Self { given_name, name, dir, files, is_from_input, root, variables, missing: loader.missing, profiles })
+        let (missing, omitted) = (loader.missing, loader.omitted);
+        Ok(Self { given_name, name, dir, files, is_from_input, root, variables, missing, omitted, profiles })
     }
 
     /// Whether a service has no profiles, or one that is selected.

@@ -179,6 +179,27 @@ fn misplaced_settings_for_backups_get_a_warning() {
 }
 
 #[test]
+fn options_of_an_included_file_get_a_warning() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let included = "services: {db: {image: 'a:1', restart: always}}\nx-goat: {paths: node, anchor: {a: b}}\n";
+    std::fs::write(dir.path().join("db.yaml"), included).expect("written");
+    let warnings_of = |own: &str| {
+        let (_, mut warnings) =
+            load_in(dir.path(), &format!("name: shop\ninclude: [db.yaml]\n{own}"), Target::default()).expect("valid");
+        warnings.retain(|warning| warning.contains("included file"));
+        warnings
+    };
+    for own in ["", "x-goat: {paths: project}"] {
+        let warnings = warnings_of(own);
+        assert!(
+            matches!(&warnings[..], [only] if only.contains("x-goat.paths at db.yaml:2:10 has no effect")),
+            "{warnings:?}"
+        );
+    }
+    assert_eq!(warnings_of("x-goat: {paths: node}"), [""; 0]);
+}
+
+#[test]
 fn files_without_services_are_refused() {
     for (text, expected) in [
         ("", "empty"),
