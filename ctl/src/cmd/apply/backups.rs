@@ -228,17 +228,23 @@ fn changed_options(old: &v1::BackupSettings, new: &v1::BackupSettings) -> Vec<St
     ];
     let counts =
         counts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from} -> {to}"));
-    let place = |settings: &v1::BackupSettings| {
-        settings.store.as_ref().map(|store| store.repository.clone()).unwrap_or_default()
-    };
-    let texts = [
-        ("store", place(old), place(new)),
-        ("method", old.method.clone(), new.method.clone()),
-        ("schedule", old.schedule.clone(), new.schedule.clone()),
+    let [old_store, new_store] = [old, new].map(|settings| settings.store.clone().unwrap_or_default());
+    let [old_zone, new_zone] = [old, new].map(|it| if it.time_zone.is_empty() { "UTC" } else { &it.time_zone });
+    let texts: [(&str, &str, &str); 7] = [
+        ("store", &old_store.repository, &new_store.repository),
+        ("password_secret", &old_store.password_secret, &new_store.password_secret),
+        ("credentials_secret", &old_store.credentials_secret, &new_store.credentials_secret),
+        ("method", &old.method, &new.method),
+        ("service", &old.dump_service, &new.dump_service),
+        ("schedule", &old.schedule, &new.schedule),
+        ("time_zone", old_zone, new_zone),
     ];
     let texts =
         texts.into_iter().filter(|(_, from, to)| from != to).map(|(key, from, to)| format!("{key} {from:?} -> {to:?}"));
-    texts.chain(counts).collect()
+    // A command may contain a password.
+    let commands = [("dump", old.dump_command != new.dump_command), ("load", old.load_command != new.load_command)];
+    let commands = commands.into_iter().filter(|(_, differs)| *differs).map(|(key, _)| format!("{key} changes"));
+    texts.chain(commands).chain(counts).collect()
 }
 
 /// Returns the settings of the file with the stored options that it omits, and names those.
@@ -403,5 +409,26 @@ fn warn_about_absent_service(stack: &Stack, volume: &str, service: &str) {
         print_stderr(&format!(
             "warning: the dumps of {volume} run in {service}, which is not in the file; set them up again with another --service"
         ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_names_changed_commands_without_their_text() {
+        let old = v1::BackupSettings {
+            dump_command: vec!["pg_dump".into(), "shop".into()],
+            time_zone: "UTC".into(),
+            ..Default::default()
+        };
+        let new = v1::BackupSettings {
+            store: Some(v1::BackupStore { password_secret: "other".into(), ..Default::default() }),
+            dump_command: vec!["pg_dump".into(), "postgres://app:hunter2@db/shop".into()],
+            load_command: vec!["psql".into()],
+            ..Default::default()
+        };
+        assert_eq!(changed_options(&old, &new), [r#"password_secret "" -> "other""#, "dump changes", "load changes"]);
     }
 }
