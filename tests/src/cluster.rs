@@ -82,7 +82,7 @@ impl Drop for Background {
 /// Returns the path of a program of this workspace. `tests/run` builds the programs next to the tests.
 pub fn program(name: &str) -> PathBuf {
     let own = std::env::current_exe().expect("a test has a path");
-    let path = own.ancestors().nth(2).expect("target/debug/deps").join(name);
+    let path = own.ancestors().nth(5).expect("a test is in target/debug/build/PACKAGE/HASH/out").join(name);
     assert!(path.is_file(), "{} is missing: build the workspace first, as tests/run does", path.display());
     path
 }

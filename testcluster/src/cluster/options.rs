@@ -60,12 +60,10 @@ impl Options {
     /// The directory of this program, which also contains the others.
     pub fn binaries() -> Result<PathBuf, Error> {
         let own = std::env::current_exe().map_err(Error::io("find", Path::new("this program")))?;
-        let mut binaries = own.parent().unwrap_or(Path::new("/")).to_owned();
-        // Tests run from target/debug/deps.
-        if binaries.ends_with("deps") {
-            binaries.pop();
-        }
-        Ok(binaries)
+        let dir = own.parent().unwrap_or(Path::new("/"));
+        // Tests run from target/debug/build/PACKAGE/HASH/out.
+        let build = dir.ancestors().nth(3).filter(|build| build.ends_with("build") && dir.ends_with("out"));
+        Ok(build.and_then(Path::parent).unwrap_or(dir).to_owned())
     }
 
     /// Options for three managers and three workers, without the load balancer for echo.

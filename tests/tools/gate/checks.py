@@ -166,7 +166,6 @@ def test_a_run_has_the_exit_code_of_its_gate() -> None:
 
 
 def test_only_the_crates_of_others_are_copied_from_another_clone(tmp_path: Path) -> None:
-    foreign = [".fingerprint/tokio-util-a1", "build/tokio-util-a1", "deps/libtokio_util-a1.rlib"]
-    for path in [*foreign, ".fingerprint/goat-core-b2", "deps/libgoat_core-b2.rlib", "deps/core-b2"]:
+    for path in ["build/tokio-util/a1/out", "build/tokio-util/a2/fingerprint", "build/goat-core/b2/out", "incremental/tokio-util"]:
         (tmp_path / path).mkdir(parents=True)
-    assert sorted(map(str, reuse.foreign_entries(tmp_path, {"tokio-util"}))) == foreign
+    assert reuse.foreign_entries(tmp_path, {"tokio-util", "tokio"}) == [Path("build/tokio-util")]

@@ -14,20 +14,17 @@ from pathlib import Path
 from job import BUILT, ROOT
 
 LAST_BUILD = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "goat/last-build"
-# The directories of a build whose entries are named NAME-HASH, with or without an extension.
-DIRECTORIES = (".fingerprint", "build", "deps")
+# cargo keeps all that it builds of a crate in a directory of this one, which has the crate's name.
+UNITS = "build"
 
 
 def foreign_entries(source: Path, crates: set[str]) -> list[Path]:
     """Returns the entries of a build's directory that belong to these crates."""
-    units = [unit.name.rpartition("-") for unit in (source / ".fingerprint").iterdir()]
-    hashes = {unit_hash for crate, _, unit_hash in units if crate in crates}
-    entries = [entry for directory in DIRECTORIES for entry in (source / directory).iterdir()]
-    return [entry.relative_to(source) for entry in entries if entry.name.partition(".")[0].rpartition("-")[2] in hashes]
+    return [entry.relative_to(source) for entry in (source / UNITS).iterdir() if entry.name in crates]
 
 
 def copy_dependencies() -> None:
-    if "CI" in os.environ or BUILT.exists() or not all((LAST_BUILD / name).is_dir() for name in DIRECTORIES):
+    if "CI" in os.environ or BUILT.exists() or not (LAST_BUILD / UNITS).is_dir():
         return
     source = LAST_BUILD.resolve()
     packages = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
@@ -36,7 +33,7 @@ def copy_dependencies() -> None:
     # A copy that is interrupted must not look like a build.
     new = BUILT.with_name("debug.new")
     new.mkdir(parents=True, exist_ok=True)
-    with (source / ".cargo-lock").open("a") as lock:
+    with (source / ".cargo-build-lock").open("a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         entries = foreign_entries(source, crates)
         if entries:
