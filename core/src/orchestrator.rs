@@ -297,6 +297,8 @@ impl Planner {
         let state = builder.state;
         // An incumbent and its successor get their nodes in different plans: each placement depends on the other.
         let mut placed_slots = HashSet::new();
+        // A task can become due again by what happens to another of its group. A plan may change it only once.
+        let (mut tried, mut due_again) = (HashSet::new(), Vec::new());
         while !limit.is_reached(builder.plan.steps.len(), builder.evaluations + placer.evaluations()) {
             let Some((key, id)) = self.pending.next() else { break };
             builder.evaluations += 1;
@@ -307,6 +309,10 @@ impl Planner {
                 self.pending.try_another(key);
                 continue;
             };
+            if !tried.insert(id) {
+                due_again.push((key, task));
+                continue;
+            }
             if task.not_before_ms > builder.now_ms {
                 self.pending.wait_until(task.not_before_ms, id);
             } else if builder.has_new_successor(task)
@@ -329,6 +335,9 @@ impl Planner {
                 continue;
             }
             self.pending.try_another(key);
+        }
+        for (key, task) in due_again {
+            self.pending.add(key, task, builder.now_ms);
         }
     }
 
