@@ -1,19 +1,25 @@
 //! The data of containers for users: their output, their files and their use of resources.
 
+use bollard::container::LogOutput;
 use bollard::models::ContainerStatsResponse;
 use bollard::query_parameters as query;
+use bytes::BytesMut;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use goat_core::model::FailureReason;
 use goat_proto::v1::TaskUsage;
 use tokio::io::DuplexStream;
 use tokio_util::io::ReaderStream;
 
-use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::container::inspect;
 use crate::runtime::docker::daemon::error::{DockerError, into_exec_error};
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
+use crate::runtime::docker::{DockerRuntime, log_chunk};
 use crate::runtime::{Error, LogChunk, LogOptions, LogStream};
 use crate::task::TaskMeta;
+
+/// A longer line of a terminal is passed on in parts.
+const MAX_LINE_BYTES: usize = 64 << 10;
 
 pub(crate) fn copy_from(runtime: &DockerRuntime, meta: &TaskMeta, path: &str) -> Result<LogStream, Error> {
     let options = query::DownloadFromContainerOptionsBuilder::default().path(path).build();
@@ -103,5 +109,40 @@ pub(crate) async fn logs(runtime: &DockerRuntime, meta: &TaskMeta, options: LogO
     };
     let name = observed.container_id;
     let stream = client.logs(&name, Some(query)).map_err(|error| DockerError::from(error).into_unreachable());
-    Ok(stream.map_ok(crate::runtime::docker::log_chunk).boxed())
+    Ok(records(stream.boxed()))
+}
+
+/// Returns one record at a time. The output of a terminal has no frames, so its records are its lines.
+fn records(output: BoxStream<'static, Result<LogOutput, Error>>) -> LogStream {
+    let line = |data: BytesMut| Ok(LogChunk { is_stderr: false, data: data.freeze() });
+    let records = stream::unfold((output.fuse(), BytesMut::new()), move |(mut output, mut held)| async move {
+        let record = loop {
+            let end = held.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
+            if let Some(end) = end.or((held.len() >= MAX_LINE_BYTES).then_some(held.len())) {
+                break line(held.split_to(end));
+            }
+            match output.next().await {
+                Some(Ok(LogOutput::Console { message })) => held.extend_from_slice(&message),
+                Some(framed) => break framed.map(log_chunk),
+                None if held.is_empty() => return None,
+                None => break line(held.split()),
+            }
+        };
+        Some((record, (output, held)))
+    });
+    records.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_records_of_a_terminal_are_its_lines_however_they_arrive() {
+        let long = "x".repeat(MAX_LINE_BYTES);
+        let parts = ["1 a\r\n2 b\r\n3", " c\r", "\n", &long, "4 d"].map(str::to_owned);
+        let output = stream::iter(parts).map(|part| Ok(LogOutput::Console { message: part.into() }));
+        let found: Vec<_> = records(output.boxed()).map_ok(|record| record.data).try_collect().await.expect("readable");
+        assert_eq!(found, ["1 a\r\n", "2 b\r\n", "3 c\r\n", &long, "4 d"]);
+    }
 }
