@@ -12,8 +12,8 @@ use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{fill, inspect, labels};
 use super::daemon::error::into_exec_error;
-use super::daemon::list_containers;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
+use super::daemon::{inspect_volume, list_containers};
 use super::{DockerRuntime, mounted_paths, pauses, pins, volume_records, volumes};
 use crate::runtime::{ContainerMount, Error, LocalVolume, VolumeData, VolumeUser};
 
@@ -115,7 +115,7 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
 #[async_trait::async_trait]
 impl VolumeData for DockerRuntime {
     async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error> {
-        Ok(call_if_exists(timeouts::INSPECT, self.client()?.inspect_volume(name)).await?.map(local))
+        Ok(inspect_volume(&self.client()?, name).await?.map(local))
     }
 
     async fn create_volume(

@@ -25,7 +25,7 @@ use tracing::warn;
 
 use super::DockerRuntime;
 use super::container::labels;
-use super::daemon::timeouts::{self, call_if_exists};
+use super::daemon::inspect_volume;
 use crate::persistence::durable;
 use crate::runtime::{Error, LocalVolume, mount_points};
 use crate::task::StartRequest;
@@ -247,7 +247,7 @@ async fn write(runtime: &DockerRuntime, path: PathBuf, record: impl Serialize + 
 }
 
 pub(super) async fn inspect(runtime: &DockerRuntime, name: &str) -> Result<Option<Volume>, Error> {
-    call_if_exists(timeouts::INSPECT, runtime.client()?.inspect_volume(name)).await
+    inspect_volume(&runtime.client()?, name).await
 }
 
 /// Returns the local volumes of a task that exist.

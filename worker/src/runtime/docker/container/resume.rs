@@ -10,6 +10,7 @@ use super::{inspect, volume_access};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
+use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::daemon::timeouts::{self, call_if_exists, with_timeout};
 use crate::runtime::docker::volume_records::bound_directory;
 use crate::task::StartRequest;
@@ -47,7 +48,7 @@ pub(super) async fn check_paths(runtime: &DockerRuntime, request: &StartRequest)
         if name.is_empty() || name.starts_with('/') {
             continue;
         }
-        let volume = call_if_exists(timeouts::INSPECT, client.inspect_volume(&name)).await?;
+        let volume = inspect_volume(&client, &name).await?;
         if let Some(volume) = volume.filter(|volume| volume.driver == "local") {
             paths.extend(device_path(&volume.options).cloned());
         }
