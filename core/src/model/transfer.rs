@@ -29,6 +29,8 @@ use crate::named_enum;
 pub const MAX_ACTIVE_TRANSFERS: usize = 64;
 /// Number of ended transfers that are kept.
 pub const KEPT_TRANSFERS: usize = 64;
+/// The error of a transfer that a recovery has ended. Stored rows are compared with it.
+pub(crate) const ABANDONED: &str = "the managers were recovered from an earlier state; check `goatctl volume ls`";
 /// Maximum length of a worker's text about a transfer.
 pub const MAX_TRANSFER_TEXT_BYTES: usize = 1_024;
 /// A part of the error about a dump or a load, in all releases. After the next colon, that error quotes the command's output.

@@ -57,7 +57,7 @@ pub struct Volume {
     /// while untied tasks read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_spare: bool,
-    /// When a move or a restore made this copy a spare one (Unix ms); 0 if none did.
+    /// When a move or a restore made this copy a spare one (Unix ms); 0 if none did, and 1 if a failed restore may have filled it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub left_at_ms: u64,
     /// `None` if neither an empty start, a restore nor a label has named one. See [`Volume::life`].

@@ -3,6 +3,7 @@
 
 mod backups;
 mod failed_loads;
+mod failed_restores;
 mod former_rows;
 pub(super) mod last_use;
 pub(super) mod reports;

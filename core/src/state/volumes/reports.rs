@@ -13,7 +13,7 @@
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
 use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
-use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
+use crate::model::transfer::{ABANDONED, Transfer, TransferKind, TransferPhase};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
 use crate::model::{LifeId, Node, NodeId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
@@ -110,7 +110,7 @@ fn life_of_missed_restore(state: &State, row: &Volume, found: &FoundVolume) -> O
         Some(known) => {
             let is_latest =
                 has_life_of(known) || (state.pending_restore().is_some() && !state.transfers().any(has_life_of));
-            is_latest && known.error.as_deref() == Some(super::transfers::ABANDONED)
+            is_latest && known.error.as_deref() == Some(ABANDONED)
         }
         // An unknown one may also be older than the snapshot: on an older image of the disk, or before a load that has left no record.
         None => {
@@ -192,7 +192,8 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 // Its service may have got it after the snapshot, and run with an earlier volume now.
                 // The node may return long after the recovery, and global services and transfers record no use.
                 let has_unknown_user = !is_path && apply.state.format() >= LIVES_FORMAT;
-                Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row }
+                let row = Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row };
+                super::failed_restores::mark_reported(apply.state, row)
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{backups, successors};
+use super::{backups, failed_restores, successors};
 use crate::codec::LIVES_FORMAT;
 use crate::model::backup::{BackupSettings, Retention, VolumeBackups, empty_start_text};
 use crate::model::text::truncated;
 use crate::model::transfer::{
-    BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind, TransferPhase,
-    TransferProgress, TransferWork,
+    ABANDONED, BackupReference, KEPT_TRANSFERS, MAX_TRANSFER_TEXT_BYTES, Transfer, TransferChange, TransferKind,
+    TransferPhase, TransferProgress, TransferWork,
 };
 use crate::model::validate::transfers::validate_transfer;
 use crate::model::volume::binding_mounts;
@@ -389,6 +389,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
     let is_abandoned = row.error.as_deref() == Some(ABANDONED);
     if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed && !is_abandoned {
         backups::record_incomplete(apply, &row);
+        failed_restores::mark_target(apply, &row);
     }
     if before.phase == TransferPhase::Finishing && apply.state.format() >= LIVES_FORMAT {
         backups::record_review(apply, &row);
@@ -494,9 +495,6 @@ fn continue_stopping(apply: &mut Apply<'_>, mut row: Transfer) {
         enter(apply, row, TransferPhase::Copying);
     }
 }
-
-/// The error of a transfer that a recovery has ended. Stored rows are compared with it.
-pub(super) const ABANDONED: &str = "the managers were recovered from an earlier state; check `goatctl volume ls`";
 
 /// Ends all transfers after a recovery. Lost managers may have completed them, and a repetition would overwrite newer data.
 pub(in crate::state) fn abandon_all(apply: &mut Apply<'_>) {

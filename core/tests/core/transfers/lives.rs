@@ -347,6 +347,45 @@ fn an_earlier_copy_that_is_older_than_the_backup_is_not_saved() {
 }
 
 #[test]
+fn the_files_of_a_failed_restore_do_not_pass_for_a_recent_copy() {
+    for is_moved in [true, false] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        let work = TransferWork::Backup(leader.state.backups_of("data").expect("it is set").settings.clone().into());
+        leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data".into()], SOURCE, work)));
+        complete_second(&mut leader, &TransferProgress::default());
+        leader.advance_clock(1);
+        if is_moved {
+            start_move(&mut leader);
+            advance_to(&mut leader, TransferPhase::Done);
+            leader.run_workers();
+        }
+        let (home, other) = if is_moved { (TARGET, SOURCE) } else { (SOURCE, TARGET) };
+        let (id, saved) = (TransferId::from_bits(3), life(&leader));
+        let backup = BackupReference { store: store(), volume: "data".into(), snapshot: "aaaa".into() };
+        let work = TransferWork::Restore { backup, overwrites: true };
+        leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], other, work)));
+        let progress = TransferProgress::default();
+        leader.done(Action::ChangeTransfers(TransferChange::Complete {
+            id,
+            phase: TransferPhase::Preparing,
+            progress,
+        }));
+        leader.run_workers();
+        assert_eq!(leader.state.transfer(id).map(|row| row.phase), Some(TransferPhase::Copying));
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id }));
+        leader.run_workers();
+        report_life(&mut leader, other, saved);
+
+        lose(&mut leader, home);
+        assert!(!warnings(&leader).contains("may be newer"), "{}", warnings(&leader));
+        leader.done(Action::RemoveVolume { name: "data".into(), node: home });
+        leader.run_workers();
+        assert_eq!(leader.state.only_copy("data").map(|copy| copy.node), Ok(other));
+        assert!(!starts_backup(&mut leader), "moved: {is_moved}");
+    }
+}
+
+#[test]
 fn a_copy_that_returns_is_as_old_as_its_loss() {
     for is_saved_later in [false, true] {
         let mut leader = with_schedule(BackupMethod::Pause);
