@@ -167,6 +167,12 @@ def test_a_backup_by_hand_keeps_that_of_the_schedule(cluster: Cluster, directory
     assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"
 
 
+def test_a_dump_that_asks_for_a_password_fails_instead_of_waiting(cluster: Cluster, directory: Path) -> None:
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    dump = "sh -c 'read -r password || { echo no password supplied >&2; exit 1; }'"
+    expect(cluster.refusal("volume", "backup", "data", *store, "--dump", dump), "no password supplied")
+
+
 def test_a_dump_with_a_pipe_gets_a_warning_and_fails_if_its_program_is_killed(cluster: Cluster, directory: Path) -> None:
     (cluster.files("data") / "dumper").write_text("seq 1000; kill -9 $$")
     store = ["--store", directory / "store", "--password-secret", "password"]

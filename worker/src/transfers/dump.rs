@@ -13,6 +13,7 @@ use futures::TryStreamExt;
 use futures::future::try_join;
 use goat_proto::v1::TransferOrder;
 use goat_system::clock;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{oneshot, watch};
 
 use super::commands::TransferCommand;
@@ -140,8 +141,8 @@ async fn read(
     spool: &Spool,
     output: &Output,
 ) -> Result<u64, Error> {
-    // This ends its input.
-    command.streams().input = Box::pin(tokio::io::sink());
+    // A prompt for a password must not wait for input. This fails only if the command has ended already.
+    let _ = command.streams().input.shutdown().await;
     let mut errors = ErrorOutput::of_command(&order.command);
     let mut first: Vec<u8> = Vec::new();
     let mut held = Vec::new();
