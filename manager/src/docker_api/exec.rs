@@ -199,14 +199,14 @@ pub(super) async fn start(mut call: Call) -> Reply {
 
 /// Records the exit code before it closes the connection, because the client then asks for it.
 async fn run(backend: &Backend, command: &Command, context: &RequestContext, connection: impl AsyncRead + AsyncWrite) {
-    let ((reader, mut writer), (inputs, queued)) = (tokio::io::split(connection), mpsc::channel(EXEC_INPUT_WINDOW));
+    let ((mut reader, mut writer), (inputs, queued)) = (tokio::io::split(connection), mpsc::channel(EXEC_INPUT_WINDOW));
     let window = Semaphore::new(EXEC_INPUT_WINDOW);
     let first = ExecInput { input: Some(Input::Start(command.start.clone())) };
     inputs.try_send(first).expect("the queue is empty");
     let ended = tokio::select! {
         status = context.loss_of_rights() => Err(status),
         ended = send_output(backend, command, (queued, &window), &mut writer) => ended,
-        () = send_input(command, reader, &inputs, &window) => Err(Status::cancelled("the client has disconnected")),
+        () = send_input(command, &mut reader, &inputs, &window) => Err(Status::cancelled("the client has disconnected")),
         () = send_sizes(command.size.subscribe(), &inputs) => Err(Status::unavailable("the connection was lost")),
     };
     drop(inputs);
@@ -216,8 +216,9 @@ async fn run(backend: &Backend, command: &Command, context: &RequestContext, con
         .map(|text| frame(Channel::Stderr, command.start.terminal.is_some(), text.as_bytes()))
         .unwrap_or_default();
     // The client may have disconnected, or may not read.
-    let _ = tokio::time::timeout(PROBE_INTERVAL, async { writer.write_all(&last).await.and(writer.shutdown().await) })
-        .await;
+    let _ = tokio::time::timeout(PROBE_INTERVAL, writer.write_all(&last)).await;
+    // With unread input, the kernel would reset the connection, and drop the output that a slow client has not read.
+    goat_system::linger::close(tokio::io::join(reader, writer)).await;
 }
 
 /// Calls `RunCommand` on the leader.
