@@ -3,4 +3,5 @@
 pub mod alerts;
 pub mod backups;
 pub mod copies;
+pub mod routes;
 pub mod warnings;

@@ -24,6 +24,7 @@ mod renames;
 mod rollout;
 pub(super) mod sent_files;
 mod shared_rollback;
+mod shared_routes;
 pub(super) mod versions;
 mod volume_drivers;
 mod writers;
@@ -99,6 +100,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let mut findings = Findings::default();
     let mut planned = make_plan(&stack, &current, &args, &mut resolver, &mut findings).await?;
     writers::check(context, &planned, &current).await?;
+    shared_routes::warn(&stack, &planned, &current);
     resolver.report();
     if args.resolve_image == ResolveImages::Changed {
         note_moved_tags(&context.client, &stack, &current).await;

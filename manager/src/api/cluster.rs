@@ -68,6 +68,8 @@ pub(super) async fn status(control: &Control, request: v1::GetStatusRequest) -> 
     let is_admin = crate::security::requester::grant().is_ok_and(|grant| grant.has_stack(None));
     warnings.extend(of_backups.map(|text| if is_admin { text } else { super::transfers::without_output(&text) }));
     warnings.extend(goat_core::problems::copies::copy_warnings(&state));
+    let routed = state.ingress_services().filter(|service| !service.removed).map(|service| &*service.spec);
+    warnings.extend(goat_core::problems::routes::split_data_warnings(routed));
     warnings.extend(super::webhooks::webhook_warning(&state));
     warnings.extend(of_services);
     let live = state.tasks_by_state().iter().filter(|(of, _)| !of.is_terminal());
