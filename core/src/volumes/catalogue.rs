@@ -261,6 +261,8 @@ impl Catalogue {
             .iter()
             .rfind(|other| other.cluster != chosen.cluster)
             .filter(|_| chosen.cluster != wanted.cluster)?;
+        // A backup that is named is restored whatever its size.
+        let other = self.larger_before(other).unwrap_or(other);
         Some(format!(
             "several clusters have saved {} in this store; if the last one was a rehearsal, restore `--backup {:.8}` of {:.16}",
             wanted.volume, other.id, other.time

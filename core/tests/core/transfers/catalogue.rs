@@ -138,6 +138,19 @@ fn a_new_cluster_does_not_choose_between_two_that_have_saved_a_volume_in_turns()
 }
 
 #[test]
+fn the_hint_at_another_cluster_names_no_small_backup() {
+    let of = |cluster: &str, time, bytes| StoredBackup { cluster: cluster.into(), ..backup(time, bytes) };
+    let backups = [
+        of("first", "2027-01-01T03", 1 << 30),
+        of("first", "2027-01-02T03", 100),
+        of("second", "2027-01-03T03", 1 << 30),
+    ];
+    let wanted = Wanted { volume: "data", id: "", cluster: "own", life: None, is_dump: false };
+    let remark = Catalogue(backups.to_vec()).remark_on(&backups[2], wanted).expect("there are two clusters");
+    assert!(remark.ends_with("of 2027-01-01T03:00"), "{remark}");
+}
+
+#[test]
 fn an_earlier_life_does_not_replace_one_with_a_later_backup_unasked() {
     let old = backup("2027-01-01T03", 100);
     let catalogue = Catalogue(vec![old.clone(), StoredBackup { life: SECOND, ..backup("2027-01-02T03", 100) }]);
