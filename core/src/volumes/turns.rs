@@ -16,7 +16,7 @@ use crate::state::State;
 pub(super) const UPDATE_WAIT_MS: u64 = 1_800_000;
 /// Time that a task gets to become ready before a transfer stops it.
 const START_WAIT_MS: u64 = 30_000;
-/// Time that a replica gets to become ready before a backup interrupts another one.
+/// Time that a replica gets to become ready before a backup or a move interrupts another one.
 const REPLICA_WAIT_MS: u64 = 600_000;
 /// Time that a running task without a health check gets to install its signal handlers.
 const HANDLER_WAIT_MS: u64 = 3_000;
@@ -38,7 +38,7 @@ pub(super) fn blocker(state: &State, row: &Transfer) -> Option<String> {
     Some(format!("{}.{} to start", state.spec_of(starting)?.name, starting.slot))
 }
 
-/// Returns a task that a transfer would stop while it is still starting, or the replica that a backup waits for. PID 1 loses a signal for
+/// Returns a task that a transfer would stop while it is still starting, or the replica that it waits for. PID 1 loses a signal for
 /// which it has no handler yet, so the program would serve for its grace period, and then be killed.
 pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
     if row.phase != TransferPhase::Preparing {
@@ -52,12 +52,14 @@ pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64
     stopped.into_iter().find(is_starting).or_else(|| awaited_replica(state, row, now_ms))
 }
 
-/// Returns a task of another replica that should serve before a backup stops or pauses its own.
+/// Returns a task of another replica that should serve before a backup or a move interrupts its own.
 pub(super) fn awaited_replica<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
-    if !interrupts_for_backup(row) {
+    let own = spares_replicas(row).then(|| state.tasks_stopped_by(row))?;
+    // The move of a task that does not serve takes nothing away, and may be its remedy.
+    if !interrupts_for_backup(row) && !own.iter().any(|task| task.is_ready()) {
         return None;
     }
-    let replicas = unready_replicas(state, &state.tasks_stopped_by(row));
+    let replicas = unready_replicas(state, &own);
     replicas.into_iter().find(|task| {
         let until_ms = start_deadline_ms(state, row, task, REPLICA_WAIT_MS).max(return_deadline_ms(state, row, task));
         until_ms.is_some_and(|until_ms| now_ms < until_ms)
@@ -172,12 +174,17 @@ pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> 
 fn is_in_the_way(state: &State, other: &Transfer, row: &Transfer) -> bool {
     let has_tasks = matches!(other.phase, TransferPhase::Stopping | TransferPhase::Copying);
     let shares_node = other.nodes().any(|node| row.nodes().any(|own| own == node));
-    // Replicas with a volume each usually have one schedule.
-    let are_backups = interrupts_for_backup(other) && interrupts_for_backup(row);
-    if !has_tasks || !(shares_node || are_backups) {
+    // Replicas with a volume each usually have one schedule, and a drain may come at any time.
+    let take_turns_everywhere = spares_replicas(other) && spares_replicas(row);
+    if !has_tasks || !(shares_node || take_turns_everywhere) {
         return false;
     }
     !services_of(state, other).is_disjoint(&services_of(state, row))
+}
+
+/// Whether a transfer interrupts tasks, and can wait until other replicas serve. A restore is a repair, and cannot.
+fn spares_replicas(row: &Transfer) -> bool {
+    interrupts_for_backup(row) || matches!(row.work, TransferWork::Move { .. })
 }
 
 fn interrupts_for_backup(row: &Transfer) -> bool {

@@ -9,8 +9,8 @@ use goat_core::volumes::transfers::{TransferReport, awaited, plan_report, plan_r
 
 use super::backups::store;
 use super::loads::{begin_load, start_step};
-use super::{DB, SOURCE, TRANSFER, advance_to, report, running, with_logs};
-use crate::support::Leader;
+use super::{DB, SOURCE, TARGET, TRANSFER, advance_to, report, running, with_logs};
+use crate::support::{Leader, Registration};
 
 const SECOND: TransferId = TransferId::from_bits(2);
 
@@ -111,6 +111,22 @@ fn a_backup_waits_ten_minutes_for_a_replica_that_starts_slowly() {
         report(&mut leader, Ok(()));
         assert_eq!([31_000, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
     }
+}
+
+#[test]
+fn a_move_waits_until_the_replica_of_a_backup_serves_again() {
+    let mut leader = with_two_replicas();
+    let third = leader.register(Registration::current(3));
+    start_backup(&mut leader, TRANSFER, "data-1", BackupMethod::Stop, "/srv/a");
+    advance_to(&mut leader, TransferPhase::Copying);
+    let work = TransferWork::Move { from: TARGET, overwrites: false };
+    leader.done(Action::ChangeTransfers(TransferChange::start(SECOND, vec!["data-2".into()], third, work)));
+    leader.advance_clock(3_600_000);
+    assert!(second_waits_after(&leader, 0));
+    report(&mut leader, Ok(()));
+    assert_eq!([31_000, 599_000, 601_000].map(|ms| second_waits_after(&leader, ms)), [true, true, false]);
+    leader.run_workers_after(5_000);
+    assert!(!second_waits_after(&leader, 5_000));
 }
 
 #[test]
