@@ -55,12 +55,13 @@ pub(super) fn starting_task<'a>(state: &'a State, row: &'a Transfer, now_ms: u64
 /// Returns a task of another replica that should serve before a backup or a move interrupts its own.
 pub(super) fn awaited_replica<'a>(state: &'a State, row: &'a Transfer, now_ms: u64) -> Option<&'a Task> {
     let own = spares_replicas(row).then(|| state.tasks_stopped_by(row))?;
-    // The move of a task that does not serve takes nothing away, and may be its remedy.
-    if !interrupts_for_backup(row) && !own.iter().any(|task| task.is_ready()) {
+    // A move may be the remedy: for its own task that does not serve, or for a replica that fits on no node.
+    let is_move = !interrupts_for_backup(row);
+    if is_move && !own.iter().any(|task| task.is_ready()) {
         return None;
     }
     let replicas = unready_replicas(state, &own);
-    replicas.into_iter().find(|task| {
+    replicas.into_iter().filter(|task| !is_move || task.node.is_some()).find(|task| {
         let until_ms = start_deadline_ms(state, row, task, REPLICA_WAIT_MS).max(return_deadline_ms(state, row, task));
         until_ms.is_some_and(|until_ms| now_ms < until_ms)
     })
