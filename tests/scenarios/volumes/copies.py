@@ -166,8 +166,13 @@ def test_a_new_cluster_does_not_start_with_the_copy_that_a_move_has_left(cluster
     target = move_and_write(cluster)
 
     def leave_unrecorded_copy(worker: str) -> None:
+        # With the records of this cluster, the worker's next listing would report the copy.
+        earlier = directory / f"earlier-{worker}"
+        run("cp", "-aT", cluster.files("data", worker).parent, earlier)
+        for record in earlier.glob("goat-*use.json"):
+            record.write_text(json.dumps(json.loads(record.read_text()) | {"cluster": "00000000000a"}))
         cluster.docker(worker, "/volumes/create", "--json", '{"Name": "shop_data"}')
-        run("cp", "-aT", cluster.files("data", worker).parent, cluster.files("shop_data", worker).parent)
+        run("cp", "-aT", earlier, cluster.files("shop_data", worker).parent)
 
     project = Project(cluster, directory, "shop")
     (third,) = set(WORKERS) - {source, target}
