@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 use bollard::errors::Error::JsonDataError;
 use bollard::models::{ContainerSummary, Volume};
-use bollard::{Docker, query_parameters as query};
+use bollard::query_parameters as query;
 use goat_system::clock;
 
 use super::{DockerRuntime, pauses};
@@ -34,7 +34,8 @@ pub(super) async fn list_containers(
 }
 
 /// Returns a volume if it exists. A driver may put anything into its `Status`, of which bollard reads only empty objects.
-pub(super) async fn inspect_volume(client: &Docker, name: &str) -> Result<Option<Volume>, Error> {
+pub(super) async fn inspect_volume(runtime: &DockerRuntime, name: &str) -> Result<Option<Volume>, Error> {
+    let client = runtime.client()?;
     let call = async {
         match client.inspect_volume(name).await {
             Err(JsonDataError { contents, .. }) => Ok(without_status(&contents)?),
@@ -58,6 +59,7 @@ pub(super) fn clamp_end_ms(end_ms: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use goat_core::model::NodeId;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::UnixListener;
 
@@ -78,8 +80,8 @@ mod tests {
             let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
             stream.write_all(reply.as_bytes()).await.expect("sent");
         };
-        let client = Docker::connect_with_host(&format!("unix://{}", socket.display())).expect("a client");
-        let (found, ()) = tokio::join!(inspect_volume(&client, "data"), daemon);
+        let runtime = DockerRuntime::new(NodeId::from_bits(1), socket.to_str().expect("text"), dir.path());
+        let (found, ()) = tokio::join!(inspect_volume(&runtime, "data"), daemon);
         assert_eq!(found.map(|volume| volume.map(|it| it.driver)), Ok(Some("other".into())));
     }
 }

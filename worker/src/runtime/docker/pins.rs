@@ -22,9 +22,9 @@ use goat_core::model::{NodeId, TransferId};
 
 use super::container::{followers, labels};
 use super::daemon::error::into_exec_error;
-use super::daemon::list_containers;
 use super::daemon::timeouts::{self, with_timeout};
-use super::{DockerRuntime, local_networks, volume_records, volumes};
+use super::daemon::{inspect_volume, list_containers};
+use super::{DockerRuntime, local_networks, volumes};
 use crate::runtime::Error;
 
 /// The labels with the node, the transfer and the volume. Those of tasks would make a pin look like one.
@@ -82,7 +82,7 @@ pub(super) async fn add(runtime: &DockerRuntime, volume: &str, transfer: Transfe
         names.extend(mounted.filter(|name| *name != volume && !labels::is_anonymous(task.labels.as_ref(), name)));
     }
     for other in names {
-        if volume_records::inspect(runtime, other).await?.is_some_and(|found| !is_on_device(&found)) {
+        if inspect_volume(runtime, other).await?.is_some_and(|found| !is_on_device(&found)) {
             add_volume(runtime, other, transfer).await?;
         }
     }
@@ -110,7 +110,7 @@ fn is_on_device(volume: &Volume) -> bool {
 
 /// A pin that starts with its machine could mount such a volume before its disk is there. Docker would give that mount to tasks.
 async fn has_device(runtime: &DockerRuntime, volume: &str) -> Result<bool, Error> {
-    let found = volume_records::inspect(runtime, volume).await?;
+    let found = inspect_volume(runtime, volume).await?;
     Ok(found.is_some_and(|found| is_on_device(&found)))
 }
 

@@ -115,7 +115,7 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
 #[async_trait::async_trait]
 impl VolumeData for DockerRuntime {
     async fn find_volume(&self, name: &str) -> Result<Option<LocalVolume>, Error> {
-        Ok(inspect_volume(&self.client()?, name).await?.map(local))
+        Ok(inspect_volume(self, name).await?.map(local))
     }
 
     async fn create_volume(
@@ -134,7 +134,7 @@ impl VolumeData for DockerRuntime {
     }
 
     async fn set_life(&self, name: &str, life: LifeId, restored_by: Option<TransferId>) -> Result<(), Error> {
-        let volume = volume_records::inspect(self, name).await?;
+        let volume = inspect_volume(self, name).await?;
         let Some(dir) = volume.as_ref().and_then(volume_records::mount_point) else { return Ok(()) };
         volume_records::set_life(self, dir, life, restored_by).await
     }
@@ -182,7 +182,7 @@ impl VolumeData for DockerRuntime {
         // Until then Docker writes the volume, and lists no container for it.
         fill::wait_for_end(self, name).await;
         let mut listed = list_containers(self, Vec::new(), false).await?;
-        let volume = volume_records::inspect(self, name).await?;
+        let volume = inspect_volume(self, name).await?;
         let bound = bound_directories(self).await?;
         let mounts = listed.iter().flat_map(|container| container.mounts.iter().flatten());
         let all_paths = mounts.filter_map(|mount| path_of(mount, &bound).cloned()).collect();

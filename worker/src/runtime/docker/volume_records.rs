@@ -246,10 +246,6 @@ async fn write(runtime: &DockerRuntime, path: PathBuf, record: impl Serialize + 
     written.map_err(|panic| Error::agent(panic.to_string()))?.map_err(|error| Error::agent(error.to_string()))
 }
 
-pub(super) async fn inspect(runtime: &DockerRuntime, name: &str) -> Result<Option<Volume>, Error> {
-    inspect_volume(&runtime.client()?, name).await
-}
-
 /// Returns the local volumes of a task that exist.
 pub(super) async fn inspect_all(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<Volume>, Error> {
     let mut names: BTreeSet<String> =
@@ -257,7 +253,7 @@ pub(super) async fn inspect_all(runtime: &DockerRuntime, request: &StartRequest)
     names.extend(request.volume_lives.keys().cloned());
     let mut volumes = Vec::new();
     for name in &names {
-        volumes.extend(inspect(runtime, name).await?);
+        volumes.extend(inspect_volume(runtime, name).await?);
     }
     Ok(volumes)
 }
@@ -358,7 +354,7 @@ pub(super) async fn record_use(runtime: &DockerRuntime, request: &StartRequest) 
     let record = UseRecord { cluster, node: runtime.node, fencing_token: request.meta.fencing_token };
     let names: Vec<String> = volume::binding_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
     for name in &names {
-        if let Some(volume) = inspect(runtime, name).await?
+        if let Some(volume) = inspect_volume(runtime, name).await?
             && let Some(dir) = plain_dir(&volume)
             && let Err(error) = write_use(runtime, dir, record).await
         {

@@ -117,7 +117,7 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
                 "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: {way}"
             )
         } else {
-            let fate = match inspect_volume(&runtime.client()?, source).await? {
+            let fate = match inspect_volume(runtime, source).await? {
                 None => "is gone",
                 Some(found) if *is_marked && volume_records::unmarked_dir(&found).and_then(has_data) == Some(false) => {
                     "was replaced by an empty one"
@@ -143,7 +143,7 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
         let Some(wanted) = mount.volume.as_ref().map(|volume| &volume.options) else { continue };
         let Some(device) = wanted.get("device") else { continue };
         let name = request.source_of(mount);
-        let Some(found) = inspect_volume(&runtime.client()?, &name).await? else {
+        let Some(found) = inspect_volume(runtime, &name).await? else {
             continue;
         };
         let is_same = found.options.get("device") == Some(device)
@@ -169,7 +169,7 @@ async fn check_devices(runtime: &DockerRuntime, request: &StartRequest) -> Resul
 async fn check_is_not_in_memory(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     for mount in volume::lasting_mounts(&request.spec).filter(|mount| !mount.read_only) {
         let name = request.source_of(mount);
-        let found = inspect_volume(&runtime.client()?, &name).await?;
+        let found = inspect_volume(runtime, &name).await?;
         let is_tmpfs = |volume: &Volume| volume.options.get("type").is_some_and(|kind| kind == "tmpfs");
         let is_left = found.is_some_and(|volume| is_tmpfs(&volume) && volume.labels.contains_key(labels::NODE));
         let mut own_mounts = request.spec.mounts.iter().filter(|other| other.source == mount.source);

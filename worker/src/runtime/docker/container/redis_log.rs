@@ -7,7 +7,8 @@ use goat_core::model::{FailureReason, Mount, redis};
 use crate::redis_directory::{has_only_dump, has_server_without_log, may_hide_log};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
-use crate::runtime::docker::volume_records::{bound_directory, inspect, mount_point};
+use crate::runtime::docker::daemon::inspect_volume;
+use crate::runtime::docker::volume_records::{bound_directory, mount_point};
 use crate::task::StartRequest;
 
 const MANUAL: &str = "see \"Turn on the append-only file\" in docs/backups.md";
@@ -62,7 +63,7 @@ async fn directory_of(
     if source.is_empty() || source.starts_with('/') {
         return Ok((!source.is_empty()).then(|| source.into()));
     }
-    let Some(volume) = inspect(runtime, &source).await? else { return Ok(None) };
+    let Some(volume) = inspect_volume(runtime, &source).await? else { return Ok(None) };
     let bound = bound_directory(|key| volume.options.get(key)).map(Path::new);
     Ok(bound.or_else(|| mount_point(&volume)).map(Path::to_owned))
 }

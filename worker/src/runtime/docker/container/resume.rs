@@ -42,13 +42,12 @@ pub(super) async fn check_paths(runtime: &DockerRuntime, request: &StartRequest)
     if !request.spec.container.privileged {
         paths.extend(request.spec.container.devices.iter().map(|device| device.source.clone()));
     }
-    let client = runtime.client()?;
     for mount in &request.spec.mounts {
         let name = request.source_of(mount);
         if name.is_empty() || name.starts_with('/') {
             continue;
         }
-        let volume = inspect_volume(&client, &name).await?;
+        let volume = inspect_volume(runtime, &name).await?;
         if let Some(volume) = volume.filter(|volume| volume.driver == "local") {
             paths.extend(device_path(&volume.options).cloned());
         }
