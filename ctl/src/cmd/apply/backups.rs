@@ -334,9 +334,8 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
     {
         warn("they will fail, since GOAT does not copy the files of a `device`".into());
     }
-    let specs = || stack.services.iter().map(|service| &service.spec);
-    let is_mounted = specs().flat_map(|spec| &spec.mounts).any(|mount| mount.source == volume);
-    if is_mounted && specs().flat_map(local_mounts).all(|mount| mount.source != volume) {
+    let mut local = stack.services.iter().flat_map(|service| local_mounts(&service.spec));
+    if mounting(stack, volume).next().is_some() && local.all(|mount| mount.source != volume) {
         warn(
             "they may all fail, since GOAT does not record a volume of NFS or of another driver; try one by hand"
                 .into(),
