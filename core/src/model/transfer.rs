@@ -335,6 +335,11 @@ impl Transfer {
         self.phase < TransferPhase::Done
     }
 
+    /// Whether a recovery of the managers has ended it, without knowing its result.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.error.as_deref() == Some(ABANDONED)
+    }
+
     /// Whether the command of a load may be running.
     pub fn is_loading(&self) -> bool {
         self.phase == TransferPhase::Copying && self.work.kind() == TransferKind::Load

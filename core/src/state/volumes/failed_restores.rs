@@ -3,7 +3,7 @@
 
 use crate::codec::LIVES_FORMAT;
 use crate::model::Volume;
-use crate::model::transfer::{ABANDONED, Transfer, TransferKind, TransferPhase};
+use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::state::apply::Apply;
 use crate::state::{State, volumes};
 
@@ -30,7 +30,7 @@ fn may_have_filled(state: &State, transfer: &Transfer, copy: &Volume) -> bool {
     state.format() >= LIVES_FORMAT
         && transfer.work.kind() == TransferKind::Restore
         && transfer.phase == TransferPhase::Failed
-        && transfer.error.as_deref() != Some(ABANDONED)
+        && !transfer.is_abandoned()
         && transfer.node == copy.node
         && transfer.volumes[0] == copy.name
         && copy.is_spare

@@ -13,7 +13,7 @@
 //! A volume that a report lacks keeps its row: its tasks fail until a user gives up the data.
 
 use crate::codec::{LIVES_FORMAT, SAFETY_FORMAT};
-use crate::model::transfer::{ABANDONED, Transfer, TransferKind, TransferPhase};
+use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
 use crate::model::volume::{FoundVolume, MAX_REPORTED, path_mounts, split_path_record};
 use crate::model::{LifeId, Node, NodeId, Version, Volume};
 use crate::state::apply::{Apply, ApplyResult};
@@ -110,7 +110,7 @@ fn life_of_missed_restore(state: &State, row: &Volume, found: &FoundVolume) -> O
         Some(known) => {
             let is_latest =
                 has_life_of(known) || (state.pending_restore().is_some() && !state.transfers().any(has_life_of));
-            is_latest && known.error.as_deref() == Some(ABANDONED)
+            is_latest && known.is_abandoned()
         }
         // An unknown one may also be older than the snapshot: on an older image of the disk, or before a load that has left no record.
         None => {

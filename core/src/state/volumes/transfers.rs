@@ -386,8 +386,7 @@ fn enter(apply: &mut Apply<'_>, before: Transfer, phase: TransferPhase) {
         set_life(apply, &row.volumes[0], row.node, row.new_life());
     }
     // The lost managers have most likely seen a backup succeed, and its retention may have deleted the earlier ones.
-    let is_abandoned = row.error.as_deref() == Some(ABANDONED);
-    if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed && !is_abandoned {
+    if before.phase == TransferPhase::Copying && phase == TransferPhase::Failed && !row.is_abandoned() {
         backups::record_incomplete(apply, &row);
         failed_restores::mark_target(apply, &row);
     }
