@@ -63,7 +63,7 @@ pub async fn run(context: &CommandContext, UiArgs { port, no_open, testcluster }
 fn open_browser(link: &str) -> Option<NamedTempFile> {
     let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| std::env::var_os(name).is_some());
     let mut file = tempfile::Builder::new().suffix(".html").tempfile().ok().filter(|_| has_display)?;
-    file.write_all(html! { meta http-equiv="refresh" content={ "0;url=" (link) }; }.0.as_bytes()).ok()?;
+    file.write_all(html! { meta http-equiv="refresh" content={ "0;url=" (link) }; }.into_string().as_bytes()).ok()?;
     let mut opener = tokio::process::Command::new("xdg-open");
     opener.arg(file.path()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
     Some(file)

@@ -11,7 +11,7 @@ mod services;
 
 use std::rc::Rc;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::location::Location;
 use super::shared_state::{Dashboard, Notice};
@@ -19,7 +19,7 @@ use super::sources::View;
 use crate::terminal::printable;
 use parts::{Tone, badge};
 
-type Renderer = fn(&View<'_>) -> Markup;
+type Renderer = fn(&View<'_>) -> Html;
 
 /// Each page's name, the entry of the menu to which it belongs, and its content. The first page of an entry is its target.
 const PAGES: [(&str, &str, Renderer); 12] = [
@@ -65,7 +65,7 @@ pub fn render(dashboard: &Rc<Dashboard>, at: &Location) -> Page {
     };
     Page {
         title: Some(at.get("name")).filter(|name| !name.is_empty()).unwrap_or(entry).into(),
-        body: printable(&body.0).into_owned(),
+        body: printable(&body.into_string()).into_owned(),
         exists: found.is_some(),
         is_complete: !view.is_waiting.get(),
     }
@@ -87,15 +87,15 @@ impl Page {
                 body {
                     a.skip href="#main" { "Skip to the content" }
                     p #offline role="alert" hidden { "This page is not updated: " code { "goatctl ui" } " does not answer." }
-                    #page { (PreEscaped(self.body)) }
+                    #page { (Html::from_already_escaped(self.body)) }
                 }
             }
         };
-        document.0
+        document.into_string()
     }
 }
 
-fn header(view: &View<'_>, current: &str) -> Markup {
+fn header(view: &View<'_>, current: &str) -> Html {
     let mut entries = PAGES.to_vec();
     entries.dedup_by_key(|(_, entry, _)| *entry);
     html! {
@@ -122,7 +122,7 @@ fn header(view: &View<'_>, current: &str) -> Markup {
     }
 }
 
-fn connection_banner(dashboard: &Dashboard) -> Markup {
+fn connection_banner(dashboard: &Dashboard) -> Html {
     let problem = dashboard.managers().into_iter().find_map(|manager| manager.problem);
     match (dashboard.source(), problem) {
         (Some((_, source)), _) if source.leader.is_empty() => html! {
@@ -137,7 +137,7 @@ fn connection_banner(dashboard: &Dashboard) -> Markup {
     }
 }
 
-fn notice(view: &View<'_>) -> Markup {
+fn notice(view: &View<'_>) -> Html {
     let Some(Notice { line, result, .. }) = view.dashboard.notice(view.at.get("notice")) else { return html! {} };
     html! {
         #notice.banner.good[result.is_ok()].bad[result.is_err()] role="status" {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use tokio::time::Instant;
 
 use super::report::Report;
@@ -32,7 +32,7 @@ pub(super) fn page(report: &Report, traces: &[Trace]) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
                 title { (report.drill) " · GOAT drill" }
-                style { (PreEscaped(include_str!("drawing.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("drawing.css"))) }
             }
             body {
                 h1 { "Drill " (report.drill) ": " @if report.passed { span.passed { "passed" } } @else { span.failed { "failed" } } }
@@ -54,7 +54,7 @@ pub(super) fn page(report: &Report, traces: &[Trace]) -> String {
             }
         }
     };
-    page.0
+    page.into_string()
 }
 
 /// Maps the seconds since the timeline's start to positions.
@@ -93,7 +93,7 @@ impl Scale {
 }
 
 /// A label that does not fit is cut at its comma, or is only in the tooltip.
-fn bar(class: &str, (from, to): (f64, f64), label: &str) -> Markup {
+fn bar(class: &str, (from, to): (f64, f64), label: &str) -> Html {
     let fits = |text: &&str| to - from >= text.chars().count() as f64 * CHARACTER + 6.0;
     let shown = [label].into_iter().chain(label.split(',').next()).find(fits);
     html! {
@@ -105,7 +105,7 @@ fn bar(class: &str, (from, to): (f64, f64), label: &str) -> Markup {
     }
 }
 
-fn picture(trace: &Trace) -> Markup {
+fn picture(trace: &Trace) -> Html {
     let scale = Scale::of(trace);
     let mut lanes = vec![("writes".to_owned(), writes(trace, &scale))];
     lanes.extend(
@@ -129,7 +129,7 @@ fn picture(trace: &Trace) -> Markup {
 }
 
 /// The numbers of events that are close together are moved apart.
-fn events(trace: &Trace, scale: &Scale, bottom: f64) -> Markup {
+fn events(trace: &Trace, scale: &Scale, bottom: f64) -> Html {
     let mut free = 0.0_f64;
     let positions = trace.timeline.iter().map(|entry| {
         let x = scale.x(entry.at_ms / 1e3);
@@ -149,7 +149,7 @@ fn events(trace: &Trace, scale: &Scale, bottom: f64) -> Markup {
     }
 }
 
-fn writes(trace: &Trace, scale: &Scale) -> Markup {
+fn writes(trace: &Trace, scale: &Scale) -> Html {
     let mut marks: Vec<f64> = trace.writes.iter().map(|at| scale.at(*at).round()).collect();
     marks.dedup();
     let gaps = trace.writes.windows(2).filter(|pair| pair[1] - pair[0] >= MIN_GAP);
@@ -163,7 +163,7 @@ fn writes(trace: &Trace, scale: &Scale) -> Markup {
     }
 }
 
-fn member(trace: &Trace, scale: &Scale, name: &str, samples: &[Sample]) -> Markup {
+fn member(trace: &Trace, scale: &Scale, name: &str, samples: &[Sample]) -> Html {
     let mut changes = samples.to_vec();
     changes.dedup_by_key(|sample| sample.phase);
     let ends = changes.iter().skip(1).map(|next| next.at).chain([trace.ended]);
@@ -191,7 +191,7 @@ fn member(trace: &Trace, scale: &Scale, name: &str, samples: &[Sample]) -> Marku
     }
 }
 
-fn lease(scale: &Scale, samples: &[Sample]) -> Markup {
+fn lease(scale: &Scale, samples: &[Sample]) -> Html {
     let longest = samples.iter().map(|sample| sample.lease_s).fold(0.0, f64::max);
     let mut points: Vec<(f64, f64)> =
         samples.iter().map(|sample| (scale.at(sample.at).round(), sample.lease_s)).collect();
@@ -204,7 +204,7 @@ fn lease(scale: &Scale, samples: &[Sample]) -> Markup {
     }
 }
 
-fn slots(trace: &Trace, scale: &Scale) -> Vec<(String, Markup)> {
+fn slots(trace: &Trace, scale: &Scale) -> Vec<(String, Html)> {
     let seconds = |unix_ms: u64| (unix_ms as f64 - trace.zero.1 as f64) / 1e3;
     let mut slots: BTreeMap<(&str, u32), Vec<&TaskRun>> = BTreeMap::new();
     for run in trace.task_runs.iter().filter(|run| run.until_ms.is_none_or(|until_ms| seconds(until_ms) > scale.from_s))

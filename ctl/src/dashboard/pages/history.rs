@@ -1,7 +1,7 @@
 //! The pages of events and of the audit log, newest first.
 
 use goat_proto::v1::{AuditEntry, Event, ListAuditReply, ListAuditRequest};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{heading, is_chosen, is_found, link, paged, sentence, state, text, with};
 use crate::cmd::audit::origin;
@@ -10,11 +10,11 @@ use crate::output::local_time;
 
 const KINDS: [&str; 7] = ["leader", "node", "service", "task", "network", "secret", "config"];
 
-fn time(at_ms: u64) -> Markup {
+fn time(at_ms: u64) -> Html {
     html! { time.quiet { (local_time(at_ms)) } }
 }
 
-pub fn events(view: &View<'_>) -> Markup {
+pub fn events(view: &View<'_>) -> Html {
     let row = |event: &Event| {
         let object = match (event.kind.as_str(), event.name.rsplit_once('.')) {
             ("task", Some((service, slot))) => html! { (link("service", service)) "." (slot) },
@@ -36,7 +36,7 @@ pub fn events(view: &View<'_>) -> Markup {
     }
 }
 
-pub fn audit(view: &View<'_>) -> Markup {
+pub fn audit(view: &View<'_>) -> Html {
     let is_admin = view.grant().is_admin();
     let request = ListAuditRequest {
         // The managers would deny the request, and record that.

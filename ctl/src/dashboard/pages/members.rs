@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_proto::v1::{Node, Task};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{action, ago, bar, empty, heading, is_chosen, is_found, link, paged, state, task_note, text, with};
 use crate::dashboard::actions::{Action, Verb};
@@ -72,7 +72,7 @@ pub fn node_state(node: &Node) -> &str {
 }
 
 /// Shows the resources that the tasks of a node have reserved.
-pub fn load(node: &Node) -> Markup {
+pub fn load(node: &Node) -> Html {
     let total = node.inventory.as_ref().and_then(|inventory| inventory.total).unwrap_or_default();
     let reserved = node.reserved.unwrap_or_default();
     let cpus = format!("{} of {}", format_cpus(reserved.cpu_millis), format_cpus(total.cpu_millis));
@@ -89,7 +89,7 @@ fn version(node: &Node) -> &str {
     node.inventory.as_ref().map_or("", |inventory| &inventory.agent_version)
 }
 
-pub fn list(view: &View<'_>) -> Markup {
+pub fn list(view: &View<'_>) -> Html {
     let is_selected = |node: &&Node| {
         is_chosen(view, "state", node_state(node))
             && is_found(view, &[&node.name, &node.address, &key_value_lines(&node.labels)])
@@ -113,7 +113,7 @@ pub fn list(view: &View<'_>) -> Markup {
     }
 }
 
-pub fn page(view: &View<'_>) -> Markup {
+pub fn page(view: &View<'_>) -> Html {
     let name = view.at.get("name");
     with(view.nodes(), |nodes| match nodes.iter().find(|node| node.name == name) {
         Some(node) => details(view, node),
@@ -121,7 +121,7 @@ pub fn page(view: &View<'_>) -> Markup {
     })
 }
 
-fn details(view: &View<'_>, node: &Node) -> Markup {
+fn details(view: &View<'_>, node: &Node) -> Html {
     let row = |task: &Task| {
         [
             html! { (link("service", &task.service)) "." (task.slot) },

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use goat_proto::v1::{Finding, Node, Service, ServiceEffect, Task, WhatIfReply};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::members::{self, ManagerCard, node_state};
 use super::parts::{Tone, action, badge, empty, fault_button, link, sentence, state, table, task_note, text, with};
@@ -22,7 +22,7 @@ const MAX_LISTED_TASKS: u64 = 1_000;
 const MAX_TASKS_PER_CARD: usize = 24;
 const MAX_EFFECTS: usize = 20;
 
-pub fn page(view: &View<'_>) -> Markup {
+pub fn page(view: &View<'_>) -> Html {
     let managers = members::managers(view);
     let test = view.test_status();
     let services = view.services().value.unwrap_or_default();
@@ -46,7 +46,7 @@ pub fn page(view: &View<'_>) -> Markup {
     }
 }
 
-fn totals(view: &View<'_>, managers: &[ManagerCard], services: &[Service]) -> Markup {
+fn totals(view: &View<'_>, managers: &[ManagerCard], services: &[Service]) -> Html {
     let nodes = view.nodes().value.unwrap_or_default();
     let lasting = || {
         services
@@ -73,11 +73,11 @@ fn totals(view: &View<'_>, managers: &[ManagerCard], services: &[Service]) -> Ma
 }
 
 /// Returns the address of the overview with the loss of a machine. Large clusters need it for each node.
-fn selection(name: &str) -> Markup {
+fn selection(name: &str) -> Html {
     html! { "./?lose=" @for part in form_urlencoded::byte_serialize(name.as_bytes()) { (part) } "#what-if" }
 }
 
-fn card_footer(view: &View<'_>, name: &str, kill: Verb, test: Option<&TestStatus>) -> Markup {
+fn card_footer(view: &View<'_>, name: &str, kill: Verb, test: Option<&TestStatus>) -> Html {
     html! {
         footer {
             a.what-if href=(selection(name)) aria-label={ "What if " (name) " fails?" } { "What if it fails?" }
@@ -93,7 +93,7 @@ fn card_footer(view: &View<'_>, name: &str, kill: Verb, test: Option<&TestStatus
     }
 }
 
-fn manager_card(view: &View<'_>, manager: &ManagerCard, test: Option<&TestStatus>) -> Markup {
+fn manager_card(view: &View<'_>, manager: &ManagerCard, test: Option<&TestStatus>) -> Html {
     let ManagerCard { name, state: role, term, lag, address } = manager;
     html! {
         article id={ "manager-" (name) } class={ "card " (Tone::of(role).class()) @if role == "leader" { " leader" } } {
@@ -113,7 +113,7 @@ fn manager_card(view: &View<'_>, manager: &ManagerCard, test: Option<&TestStatus
     }
 }
 
-fn node_cards(view: &View<'_>, nodes: &[Node], services: &[Service], test: Option<&TestStatus>) -> Markup {
+fn node_cards(view: &View<'_>, nodes: &[Node], services: &[Service], test: Option<&TestStatus>) -> Html {
     if nodes.is_empty() {
         return empty("No worker has joined. `goatctl machine add HOST` sets one up.");
     }
@@ -144,7 +144,7 @@ fn node_cards(view: &View<'_>, nodes: &[Node], services: &[Service], test: Optio
     }
 }
 
-fn tile(node: &Node) -> Markup {
+fn tile(node: &Node) -> Html {
     let word = node_state(node);
     html! {
         a class={ "tile state " (Tone::of(word).class()) } href=(selection(&node.name)) title={ (word) ", " (node.tasks) " tasks" } {
@@ -154,7 +154,7 @@ fn tile(node: &Node) -> Markup {
 }
 
 /// `count` includes the tasks that were not listed.
-fn chips(tasks: &[&Task], count: usize) -> Markup {
+fn chips(tasks: &[&Task], count: usize) -> Html {
     let mut shown = tasks.to_vec();
     shown.sort_by_key(|task| task.state == "running");
     shown.truncate(MAX_TASKS_PER_CARD);
@@ -174,7 +174,7 @@ fn chips(tasks: &[&Task], count: usize) -> Markup {
     }
 }
 
-fn what_if(view: &View<'_>, machine: &str) -> Markup {
+fn what_if(view: &View<'_>, machine: &str) -> Html {
     let is_node = view.nodes().value.is_some_and(|nodes| nodes.iter().any(|node| node.name == machine));
     html! {
         section #what-if.panel {
@@ -186,7 +186,7 @@ fn what_if(view: &View<'_>, machine: &str) -> Markup {
     }
 }
 
-fn prediction(reply: &WhatIfReply) -> Markup {
+fn prediction(reply: &WhatIfReply) -> Html {
     let Some(loss) = reply.losses.first() else { return empty("There is no such machine.") };
     let row = |effect: &ServiceEffect| {
         let ServiceEffect { name, before, during, after, recovery_ms, new_nodes, .. } = effect;

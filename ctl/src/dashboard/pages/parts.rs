@@ -1,7 +1,7 @@
 //! The elements of which pages are made: states, tables, filters and forms.
 
 use goat_proto::v1::Task;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::dashboard::actions::{Action, Verb};
 use crate::dashboard::cache::Loaded;
@@ -49,41 +49,41 @@ impl Tone {
     }
 }
 
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Html {
     html! { span class={ "state " (tone.class()) } { (text) } }
 }
 
-pub fn state(name: &str) -> Markup {
+pub fn state(name: &str) -> Html {
     badge(Tone::of(name), name)
 }
 
 /// Returns a link to the page of a stack, a service or a node; nothing without a name.
-pub fn link(page: &str, name: &str) -> Markup {
+pub fn link(page: &str, name: &str) -> Html {
     html! { @if !name.is_empty() { a href=(Location::new(page).with("name", name)) { (name) } } }
 }
 
-pub fn links<'a>(page: &str, names: impl IntoIterator<Item = &'a String>) -> Markup {
+pub fn links<'a>(page: &str, names: impl IntoIterator<Item = &'a String>) -> Html {
     html! { @for (at, name) in names.into_iter().enumerate() { @if at > 0 { ", " } (link(page, name)) } }
 }
 
-pub fn text(text: impl std::fmt::Display) -> Markup {
+pub fn text(text: impl std::fmt::Display) -> Html {
     html! { (text.to_string()) }
 }
 
-pub fn ago(at_ms: u64) -> Markup {
+pub fn ago(at_ms: u64) -> Html {
     html! { @if at_ms > 0 { time title=(local_time(at_ms)) { (age(at_ms)) } } }
 }
 
 /// Shows the commands in a text of the managers, which stand between backticks, as code.
-pub fn sentence(text: &str) -> Markup {
+pub fn sentence(text: &str) -> Html {
     html! { @for (at, part) in text.split('`').enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } }
 }
 
-pub fn empty(text: &str) -> Markup {
+pub fn empty(text: &str) -> Html {
     html! { p.empty { (sentence(text)) } }
 }
 
-pub fn bar(label: &str, part: u64, total: u64, figure: &str) -> Markup {
+pub fn bar(label: &str, part: u64, total: u64, figure: &str) -> Html {
     html! { .bar { span { (label) } progress aria-label=(label) value=(part.min(total)) max=(total.max(1)) {} span { (figure) } } }
 }
 
@@ -93,7 +93,7 @@ pub fn task_note(task: &Task) -> String {
 }
 
 /// Shows an answer, or why there is none.
-pub fn with<T>(loaded: Loaded<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
+pub fn with<T>(loaded: Loaded<T>, show: impl FnOnce(&T) -> Html) -> Html {
     html! {
         @match (&loaded.error, &loaded.value) {
             (Some(error), Some(_)) => p.problem title=(error) { (badge(Tone::Warning, "Outdated: the managers do not answer.")) },
@@ -106,7 +106,7 @@ pub fn with<T>(loaded: Loaded<T>, show: impl FnOnce(&T) -> Markup) -> Markup {
 }
 
 /// On a narrow screen each row becomes a list, with the names of the columns.
-pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [Markup; N]>) -> Markup {
+pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [Html; N]>) -> Html {
     html! {
         table {
             thead { tr { @for name in header { th scope="col" { (name) } } } }
@@ -121,8 +121,8 @@ pub fn paged<T, const N: usize>(
     items: Vec<T>,
     if_empty: &str,
     header: [&str; N],
-    row: impl Fn(T) -> [Markup; N],
-) -> Markup {
+    row: impl Fn(T) -> [Html; N],
+) -> Html {
     let count = items.len();
     if count == 0 {
         let is_filtered = view.at.current().with("name", "") != Location::new(&view.at.page);
@@ -144,7 +144,7 @@ pub fn paged<T, const N: usize>(
 }
 
 /// Returns a page's heading with the form of its filters: each a parameter, its label, and its choices unless it is a text.
-pub fn heading(view: &View<'_>, title: &str, filters: &[(&str, &str, &[&str])]) -> Markup {
+pub fn heading(view: &View<'_>, title: &str, filters: &[(&str, &str, &[&str])]) -> Html {
     html! {
         .heading {
             h1 { (title) }
@@ -176,7 +176,7 @@ pub fn is_chosen(view: &View<'_>, parameter: &str, value: &str) -> bool {
     ["", value].contains(&view.at.get(parameter))
 }
 
-fn form(view: &View<'_>, action: &Action, controls: &Markup) -> Markup {
+fn form(view: &View<'_>, action: &Action, controls: &Html) -> Html {
     html! {
         form method="post" action="action" {
             input type="hidden" name="verb" value=(action.key());
@@ -189,7 +189,7 @@ fn form(view: &View<'_>, action: &Action, controls: &Markup) -> Markup {
 }
 
 /// Returns an action that the user opens, reads and confirms; nothing if the role does not allow it.
-pub fn action(view: &View<'_>, action: &Action, stack: Option<&str>, label: &str, effect: &str) -> Markup {
+pub fn action(view: &View<'_>, action: &Action, stack: Option<&str>, label: &str, effect: &str) -> Html {
     let revision = if action.verb == Verb::RollBack { action.number } else { 0 };
     let controls = html! {
         p { (effect) }
@@ -210,7 +210,7 @@ pub fn action(view: &View<'_>, action: &Action, stack: Option<&str>, label: &str
 }
 
 /// Returns a button of the test cluster, which acts at once.
-pub fn fault_button(view: &View<'_>, action: &Action, label: &str) -> Markup {
+pub fn fault_button(view: &View<'_>, action: &Action, label: &str) -> Html {
     form(
         view,
         action,

@@ -1,7 +1,7 @@
 //! The list of what is wrong now, each with its remedy.
 
 use goat_proto::v1::{Node, Service};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::members::ManagerCard;
 use super::parts::{Tone, badge, link, sentence};
@@ -15,12 +15,12 @@ const OF_MANAGERS: &str = "unreachable managers: ";
 
 struct Problem {
     tone: Tone,
-    text: Markup,
+    text: Html,
     /// With commands between backticks.
     remedy: String,
 }
 
-pub fn section(view: &View<'_>, managers: &[ManagerCard]) -> Markup {
+pub fn section(view: &View<'_>, managers: &[ManagerCard]) -> Html {
     let nodes = view.nodes().value;
     let services = view.services().value;
     let status = view.status().value;

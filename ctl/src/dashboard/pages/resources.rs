@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 
 use goat_proto::v1::{CertificateInfo, ListRoutesReply, RoutedHost, SiteRoute, Volume, VolumeBackups};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{Tone, ago, badge, heading, is_found, link, links, paged, sentence, state, with};
 use crate::dashboard::sources::View;
 use crate::output::local_time;
 
-pub fn volumes(view: &View<'_>) -> Markup {
+pub fn volumes(view: &View<'_>) -> Html {
     let show = |(volumes, backups): &(Vec<Volume>, Vec<VolumeBackups>)| {
         let backups: HashMap<&str, &VolumeBackups> = backups.iter().map(|row| (row.volume.as_str(), row)).collect();
         let row = |volume: &Volume| {
@@ -37,7 +37,7 @@ pub fn volumes(view: &View<'_>) -> Markup {
     html! { (heading(view, "Volumes", &[("q", "Name, node or service", &[])])) (with(view.volumes(), show)) }
 }
 
-fn backup(row: &VolumeBackups) -> Markup {
+fn backup(row: &VolumeBackups) -> Html {
     html! {
         @if row.awaits_restore { (badge(Tone::Warning, "suspended")) " the volume has started empty" }
         @else if !row.error.is_empty() { (state("failed")) " " (row.error) }
@@ -48,7 +48,7 @@ fn backup(row: &VolumeBackups) -> Markup {
     }
 }
 
-pub fn routes(view: &View<'_>) -> Markup {
+pub fn routes(view: &View<'_>) -> Html {
     let row = |(host, route): (&RoutedHost, &SiteRoute)| {
         let security = match &host.certificate {
             _ if route.plain_http => state("HTTP only"),
@@ -70,7 +70,7 @@ pub fn routes(view: &View<'_>) -> Markup {
     html! { (heading(view, "Routes", &[("q", "Host, path or service", &[])])) (with(view.routes(), show)) }
 }
 
-fn certificate_state(certificate: &CertificateInfo) -> Markup {
+fn certificate_state(certificate: &CertificateInfo) -> Html {
     html! {
         @if !certificate.error.is_empty() { (badge(Tone::Warning, "needs attention")) " " (sentence(&certificate.error)) }
         @else if certificate.not_after_ms > 0 { (badge(Tone::Good, "valid")) " until " (format!("{:.10}", local_time(certificate.not_after_ms))) }

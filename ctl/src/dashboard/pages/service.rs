@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_proto::v1::{Revision, Run, Service, Task};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{Tone, action, ago, badge, bar, empty, link, paged, state, table, task_note, text, with};
 use super::services::{program, service_state};
@@ -17,7 +17,7 @@ use crate::rows::{is_job, name_of, spec_of, stack_of};
 const MAX_REASONS: usize = 5;
 const MAX_RUNS: usize = 20;
 
-pub fn page(view: &View<'_>) -> Markup {
+pub fn page(view: &View<'_>) -> Html {
     let loaded = view.service(view.at.get("name"));
     html! {
         @if loaded.value.is_none() { h1 { (view.at.get("name")) } }
@@ -25,7 +25,7 @@ pub fn page(view: &View<'_>) -> Markup {
     }
 }
 
-fn details(view: &View<'_>, service: &Service) -> Markup {
+fn details(view: &View<'_>, service: &Service) -> Html {
     let name = name_of(service);
     let tasks = view.tasks(name, "");
     let listed = tasks.value.clone();
@@ -51,7 +51,7 @@ fn details(view: &View<'_>, service: &Service) -> Markup {
     }
 }
 
-fn actions(view: &View<'_>, service: &Service) -> Markup {
+fn actions(view: &View<'_>, service: &Service) -> Html {
     let name = name_of(service);
     let stack = stack_of(service);
     let scale = Action { number: service.replicas_desired, ..Action::new(Verb::Scale, name) };
@@ -66,7 +66,7 @@ fn actions(view: &View<'_>, service: &Service) -> Markup {
     }
 }
 
-fn rollout(service: &Service, tasks: &[Task]) -> Markup {
+fn rollout(service: &Service, tasks: &[Task]) -> Html {
     let Service { replicas_running: running, replicas_desired: desired, .. } = *service;
     let is_updated = |task: &&Task| task.state == "running" && task.spec_version == service.spec_version;
     let updated = tasks.iter().filter(is_updated).count() as u64;
@@ -84,7 +84,7 @@ fn rollout(service: &Service, tasks: &[Task]) -> Markup {
 }
 
 /// Shows why tasks wait, with the failure before a wait for a restart.
-fn reasons(tasks: &[Task]) -> Markup {
+fn reasons(tasks: &[Task]) -> Html {
     let mut reasons: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (at, task) in tasks.iter().enumerate().filter(|(_, task)| task.state == "pending") {
         let earlier = tasks.get(at + 1).filter(|earlier| earlier.slot == task.slot).map(task_note);
@@ -107,7 +107,7 @@ fn reasons(tasks: &[Task]) -> Markup {
 }
 
 /// Each slot's tasks that have not ended, and the newest one that has.
-fn task_table(view: &View<'_>, service: &str, tasks: &[Task]) -> Markup {
+fn task_table(view: &View<'_>, service: &str, tasks: &[Task]) -> Html {
     let running = tasks.iter().filter(|task| task.state == "running").take(MAX_SAMPLED_TASKS);
     let running: Vec<Task> = running.cloned().collect();
     let usage = (!running.is_empty()).then(|| view.usage(service, running).value).flatten().unwrap_or_default();
@@ -130,7 +130,7 @@ fn task_table(view: &View<'_>, service: &str, tasks: &[Task]) -> Markup {
     paged(view, shown, "It has no tasks.", ["Task", "State", "Node", "Since", "CPU", "Memory", "Note"], row)
 }
 
-fn logs(view: &View<'_>, service: &Service, tasks: &[Task]) -> Markup {
+fn logs(view: &View<'_>, service: &Service, tasks: &[Task]) -> Html {
     if !view.grant().may_read_logs(stack_of(service)) {
         return empty("Your role does not include the output of this service.");
     }
@@ -156,7 +156,7 @@ fn logs(view: &View<'_>, service: &Service, tasks: &[Task]) -> Markup {
     })
 }
 
-fn runs(runs: &[Run]) -> Markup {
+fn runs(runs: &[Run]) -> Html {
     let row = |run: &Run| {
         let took = run
             .finished_at_ms
@@ -178,7 +178,7 @@ fn runs(runs: &[Run]) -> Markup {
     }
 }
 
-fn revisions(view: &View<'_>, service: &Service, revisions: &[Revision]) -> Markup {
+fn revisions(view: &View<'_>, service: &Service, revisions: &[Revision]) -> Html {
     let changes = |at: usize| {
         let [before, after] = [at.checked_sub(1)?, at].map(|at| spec_of(revisions[at].spec.as_ref()).ok());
         Some(differences(&before?, &after?))

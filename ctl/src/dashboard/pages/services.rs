@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use goat_proto::v1::Service;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::parts::{Tone, ago, badge, heading, is_chosen, is_found, link, paged, state, text, with};
 use crate::dashboard::sources::View;
@@ -38,7 +38,7 @@ pub fn service_state(service: &Service) -> &str {
     }
 }
 
-fn service_table(view: &View<'_>, services: Vec<&Service>, if_empty: &str) -> Markup {
+fn service_table(view: &View<'_>, services: Vec<&Service>, if_empty: &str) -> Html {
     let row = |service: &Service| {
         [
             link("service", name_of(service)),
@@ -57,7 +57,7 @@ fn is_selected(view: &View<'_>, service: &Service) -> bool {
         && is_found(view, &[name_of(service), program(service), stack_of(service).unwrap_or_default()])
 }
 
-pub fn list(view: &View<'_>) -> Markup {
+pub fn list(view: &View<'_>) -> Html {
     let if_empty = "There is no service. `goatctl run IMAGE` starts one.";
     html! {
         (heading(view, "Services", &[("q", "Name, stack or image", &[]), ("state", "State", &STATES)]))
@@ -65,7 +65,7 @@ pub fn list(view: &View<'_>) -> Markup {
     }
 }
 
-pub fn stack(view: &View<'_>) -> Markup {
+pub fn stack(view: &View<'_>) -> Html {
     let name = view.at.get("name");
     html! {
         .heading {
@@ -78,7 +78,7 @@ pub fn stack(view: &View<'_>) -> Markup {
     }
 }
 
-pub fn stacks(view: &View<'_>) -> Markup {
+pub fn stacks(view: &View<'_>) -> Html {
     let row = |(name, services): (&str, Vec<&Service>)| {
         let is_unwell = |service: &&&Service| matches!(Tone::of(service_state(service)), Tone::Warning | Tone::Bad);
         let lasting = || services.iter().filter(|service| !is_job(service));
@@ -111,7 +111,7 @@ pub fn stacks(view: &View<'_>) -> Markup {
     html! { (heading(view, "Stacks", &[("q", "Name", &[])])) (with(view.services(), show)) }
 }
 
-pub fn jobs(view: &View<'_>) -> Markup {
+pub fn jobs(view: &View<'_>) -> Html {
     let row = |job: &Service| {
         let schedule = job.spec.as_ref().and_then(|spec| spec.job.as_ref()?.schedule.as_ref());
         [
