@@ -354,6 +354,24 @@ def test_the_plan_shows_a_shorter_retention(project: Project, directory: Path) -
     expect(plan, "~ backups of the volume data: keep_last 30 -> 1")
 
 
+def test_apply_warns_of_backups_for_a_volume_of_another_driver(project: Project, directory: Path) -> None:
+    backup = {"store": str(directory / "store"), "password_secret": "password", "dump": "cat /data/db"}
+    for driver, is_warned in [("other", True), ("local", False)]:
+        project.write({"db": service("data:/data")}, volumes={"data": {"driver": driver, "x-goat": {"backup": backup}}})
+        assert ("they may all fail" in project.apply("--dry-run")) == is_warned, driver
+
+
+def test_two_volumes_behind_one_route_get_a_warning(cluster: Cluster, project: Project) -> None:
+    routed = {"x-goat": {"routes": ["shop.example.org=8080"]}}
+    warning = "share the route shop.example.org, but write different volumes"
+    project.write({"old": service("a:/data") | routed}, volumes={"a": {}})
+    assert warning not in project.apply("--detach")
+    project.write({"new": service("b:/data") | routed}, volumes={"b": {}})
+    assert warning not in project.apply("--force", "--prune", "--dry-run")
+    expect(project.apply("--force", "--detach"), warning)
+    expect(cluster.goatctl("status"), warning)
+
+
 def test_apply_names_what_happens_to_backups(cluster: Cluster, project: Project, directory: Path) -> None:
     def volumes(store: str) -> dict[str, object]:
         return {"data": {"name": "data", "x-goat": {"backup": {"store": str(directory / store), "password_secret": "password", "pause": True}}}}
