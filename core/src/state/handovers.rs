@@ -245,9 +245,10 @@ fn follows_at_once(state: &State, ended: &Task, successor: &Task) -> bool {
     let was_stopped = ended.desired != Desired::Running;
     let is_current = state.service(ended.service).is_some_and(|row| row.spec_version == successor.spec_version);
     let is_spec_wanted = has_wanted_spec(state, ended, successor) || (was_stopped && is_current);
-    // After a scale-down, the planner stops no incumbent before the surplus tasks have ended. One may still fail before that.
+    // After a scale-down, the planner stops no incumbent before the surplus tasks have ended. One may still fail before that,
+    // or be stopped with the owner of its namespace.
     let has_surplus = state.service(ended.service).is_some_and(|row| !state.has_free_replicas(row, 1));
-    if state.format() >= LIVES_FORMAT && successor.is_held() && !was_stopped && has_surplus {
+    if state.format() >= LIVES_FORMAT && successor.is_held() && has_surplus {
         return false;
     }
     match successor.state {
