@@ -131,7 +131,7 @@ impl Transfers {
     /// Returns the backups of a volume in the store that these variables name, as an encoded `BackupList`.
     pub async fn list_backups(&self, environment: Vec<String>, volume: &str) -> Result<Vec<u8>, String> {
         let restic = restic::Restic::new(self.machine()?, &environment).without_cache();
-        let mut snapshots = restic.open(volume).await.map_err(|error| error.text)?;
+        let mut snapshots = restic.open(volume).await.map_err(|error| error.text)?.snapshots;
         restic.measure_for_list(&mut snapshots).await;
         Ok(prost::Message::encode_to_vec(&BackupList { backups: restic::snapshot::describe(&snapshots) }))
     }

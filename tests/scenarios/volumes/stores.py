@@ -167,6 +167,18 @@ def test_a_backup_by_hand_keeps_that_of_the_schedule(cluster: Cluster, directory
     assert restored(cluster, "--backup", cluster.read("volume", "backups", "data")[0]["id"]) == "good"
 
 
+def test_a_new_cluster_passes_over_no_backup_that_cannot_be_read(cluster: Cluster, directory: Path) -> None:
+    save(cluster, directory, "monday")
+    earlier = set((directory / "store/snapshots").iterdir())
+    save(cluster, directory, "friday")
+    (newest,) = set((directory / "store/snapshots").iterdir()) - earlier
+    os.truncate(newest, 100)
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    store = ["--store", directory / "store", "--password-secret", "password"]
+    expect(cluster.refusal("volume", "restore", "data", "--force", *store), f"the backup {newest.name[:8]} in the store cannot be read")
+    assert restored(cluster, *store, "--backup", earlier.pop().name) == "monday"
+
+
 def test_a_dump_that_asks_for_a_password_fails_instead_of_waiting(cluster: Cluster, directory: Path) -> None:
     store = ["--store", directory / "store", "--password-secret", "password"]
     dump = "sh -c 'read -r password || { echo no password supplied >&2; exit 1; }'"

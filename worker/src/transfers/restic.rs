@@ -160,6 +160,13 @@ pub(super) async fn end_abandoned(machine: &Machine, mut abandoned: mpsc::Receiv
     }
 }
 
+/// The backups of a volume, oldest first.
+pub(super) struct Listing {
+    pub snapshots: Vec<Snapshot>,
+    /// The id of a backup in the store that cannot be read, and so may be one of this volume.
+    pub unreadable: Option<String>,
+}
+
 impl<'a> Restic<'a> {
     pub const fn new(machine: &'a Machine, environment: &'a [String]) -> Self {
         Self { machine, environment, uses_cache: true }
@@ -201,14 +208,7 @@ impl<'a> Restic<'a> {
 
     /// Returns the output.
     async fn run(&self, arguments: &[&str], limit: Duration) -> Result<String, Error> {
-        let mut process = self.start(arguments, Path::new("/"))?;
-        process.close_input();
-        let mut output = String::new();
-        let add = |line: &str| {
-            output.push_str(line);
-            false
-        };
-        process.follow(limit, add).await.map(|()| output)
+        self.start(arguments, Path::new("/"))?.read_output(limit).await
     }
 
     /// Like [`Self::run`], for a command that locks the store. restic never ignores a lock that an ended process has left.
@@ -223,10 +223,10 @@ impl<'a> Restic<'a> {
     }
 
     /// Like [`Self::snapshots`], as the first call: it fails early if restic is too old, or if the store does not answer.
-    pub async fn open(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
+    pub async fn open(&self, volume: &str) -> Result<Listing, Error> {
         self.check_installed_version().await?;
         tokio::select! {
-            listed = self.snapshots(volume) => listed,
+            listed = self.list(volume) => listed,
             Err(error) = self.probe() => Err(error),
         }
     }
@@ -301,9 +301,14 @@ impl<'a> Restic<'a> {
 
     /// Returns the backups of a volume, oldest first. Also works if the store is locked or cannot be written.
     pub async fn snapshots(&self, volume: &str) -> Result<Vec<Snapshot>, Error> {
-        Snapshot::parse(
-            &self.run(&["--no-lock", "snapshots", "--json", "--host", volume, "--tag", TAG], LIST_TIMEOUT).await?,
-        )
+        Ok(self.list(volume).await?.snapshots)
+    }
+
+    async fn list(&self, volume: &str) -> Result<Listing, Error> {
+        let mut process =
+            self.start(&["--no-lock", "snapshots", "--json", "--host", volume, "--tag", TAG], Path::new("/"))?;
+        let snapshots = Snapshot::parse(&process.read_output(LIST_TIMEOUT).await?)?;
+        Ok(Listing { snapshots, unreadable: process.unreadable_backup() })
     }
 
     /// Computes the newest sizes that are missing. The last good backup needs one however many small ones follow it.

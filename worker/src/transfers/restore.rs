@@ -12,6 +12,7 @@ use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
 use super::job::{Error, Job, blocking, life_of, log_step};
+use super::restic::Listing;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::restic::{KEEP_HOLES, Restic};
 use super::staging::{self, Staged};
@@ -37,8 +38,9 @@ pub(super) async fn run(
         }
         let restic = Restic::new(job.machine, &restore.environment).without_cache();
         job.note("opening the store");
-        let mut snapshots = restic.open(&restore.volume).await?;
+        let Listing { mut snapshots, unreadable } = restic.open(&restore.volume).await?;
         if restore.snapshot.is_empty() {
+            check_all_are_readable(restore, unreadable)?;
             leave_out_failed(job, restore, &mut snapshots);
             check_last_is_listed(restore, &snapshots)?;
             measure(job, &restic, &mut snapshots).await;
@@ -119,6 +121,16 @@ fn life_after(
         backup.id
     ));
     LifeId::beginning_with(job.id.bits(), name)
+}
+
+/// If the managers know the last backup, [`check_last_is_listed`] tells whether that is the one.
+fn check_all_are_readable(restore: &RestoreOrder, unreadable: Option<String>) -> Result<(), Error> {
+    let Some(id) = unreadable.filter(|_| restore.last_snapshot.is_empty()) else { return Ok(()) };
+    Err(Error::permanent(format!(
+        "the backup {id} in the store cannot be read, and may be the newest one of {0}; `goatctl volume backups {0}` with the \
+         same store lists the others, and --backup ID restores one",
+        restore.volume
+    )))
 }
 
 /// An earlier backup that is damaged must not prevent the restore of a good one, so this only warns.

@@ -74,9 +74,26 @@ impl DamageReport {
     }
 }
 
+/// Returns the beginning of the id in a report of a backup that cannot be loaded.
+pub(super) fn unreadable_backup(errors: &str) -> Option<String> {
+    let (_, rest) = errors.split_once(" load snapshot ")?;
+    Some(rest.chars().take_while(char::is_ascii_hexdigit).take(8).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_backup_is_named_by_old_and_new_versions() {
+        for line in [
+            "could not load snapshot ec927fa2: load <snapshot/ec927fa286>: invalid data returned",
+            "Ignoring \"ec927fa28676\": failed to load snapshot ec927fa2: LoadRaw(<snapshot/ec927fa286>): invalid data returned",
+        ] {
+            assert_eq!(unreadable_backup(line).as_deref(), Some("ec927fa2"));
+        }
+        assert_eq!(unreadable_backup("Load(<snapshot/ec927fa286>, 0, 0) returned error, retrying after 1s"), None);
+    }
 
     #[test]
     fn damaged_contents_are_named_by_old_and_new_versions() {

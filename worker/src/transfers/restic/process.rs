@@ -17,7 +17,7 @@ use tokio::process::{Child, ChildStdin};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 
-use super::damage::{DamageKind, DamageReport};
+use super::damage::{self, DamageKind, DamageReport};
 use super::deadline::{Deadline, SAMPLE_INTERVAL, SILENT, Sample, TEMPORARY_PACK};
 use super::messages::MessageDecoder;
 use crate::transfers::error::Error;
@@ -152,6 +152,22 @@ impl Process {
     /// Traffic stretches the limit: see [`Deadline`]. May be dropped and called again.
     pub async fn follow(&mut self, limit: Duration, read: impl FnMut(&str) -> bool) -> Result<(), Error> {
         self.follow_probed(limit, None, read).await
+    }
+
+    /// Gives no input, and returns the whole output.
+    pub(super) async fn read_output(&mut self, limit: Duration) -> Result<String, Error> {
+        self.close_input();
+        let mut output = String::new();
+        let add = |line: &str| {
+            output.push_str(line);
+            false
+        };
+        self.follow(limit, add).await.map(|()| output)
+    }
+
+    /// Returns the id of a backup that a listing has left out. restic still ends with 0.
+    pub(super) fn unreadable_backup(&self) -> Option<String> {
+        damage::unreadable_backup(&self.errors.text())
     }
 
     /// Reads an output that is no text. Returns its size, and its last bytes. `limit` applies to each read.
