@@ -240,15 +240,27 @@ pub fn loses_image_volume(spec: &ServiceSpec, path: &str) -> bool {
         target == Path::new(path) || (target.starts_with(path) && holds_data(mount))
     });
     let is_in_memory = spec.container.tmpfs_options.keys().any(|target| Path::new(target) == Path::new(path));
-    spec.job.is_none() && !spec.placement.allow_empty_volumes && !is_mounted && !is_in_memory
+    keeps_data(spec) && !is_mounted && !is_in_memory
+}
+
+/// Whether what a task writes is meant for the next one.
+pub const fn keeps_data(spec: &ServiceSpec) -> bool {
+    spec.job.is_none() && !spec.placement.allow_empty_volumes
 }
 
 /// Returns the paths for which [`loses_image_volume`] holds, by the images of a task's node.
 pub fn lost_image_volumes<'a>(spec: &'a ServiceSpec, images: &'a [super::ImageInfo]) -> impl Iterator<Item = &'a str> {
-    let reference = super::image::listed_reference(&spec.image_reference());
-    let entries = images.iter().filter(move |image| super::image::reference_of_tasks(&image.reference) == reference);
-    let paths = entries.flat_map(|image| &image.volumes);
+    let paths = images_of(spec, images).flat_map(|image| &image.volumes);
     paths.map(String::as_str).filter(move |path| loses_image_volume(spec, path))
+}
+
+/// Returns the entries of a node's list that describe the image of a spec.
+pub fn images_of<'a>(
+    spec: &ServiceSpec,
+    images: &'a [super::ImageInfo],
+) -> impl Iterator<Item = &'a super::ImageInfo> + use<'a> {
+    let reference = super::image::listed_reference(&spec.image_reference());
+    images.iter().filter(move |image| super::image::reference_of_tasks(&image.reference) == reference)
 }
 
 fn is_system_path(source: &str) -> bool {

@@ -265,6 +265,19 @@ fn check_anonymous_volumes(state: &State, row: &Transfer) -> Result<(), String> 
     ))
 }
 
+/// Returns the tasks that a transfer would stop, and of whose images [`endangered_image_volumes`] knows nothing yet.
+pub fn tasks_of_unlisted_images<'a>(state: &'a State, row: &'a Transfer) -> impl Iterator<Item = &'a Task> {
+    let is_unlisted = |(task, spec): &(&Task, &ServiceSpec)| {
+        let node = task.node.and_then(|id| state.node(id));
+        volume::keeps_data(spec)
+            && node.is_some_and(|node| volume::images_of(spec, &node.inventory.images).next().is_none())
+    };
+    affected_specs(state, row)
+        .filter(|_| row.phase == TransferPhase::Preparing)
+        .filter(is_unlisted)
+        .map(|(task, _)| task)
+}
+
 /// Returns the paths of volumes that only images declare, if a transfer would lose files in them, or seem to copy those.
 pub fn endangered_image_volumes(state: &State, row: &Transfer) -> BTreeSet<String> {
     if row.phase != TransferPhase::Preparing || command_task(state, row).is_some() {

@@ -15,15 +15,11 @@ use crate::runtime::{MountedVolume, ObservedState, VolumeUser};
 
 /// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
-    let paths: Vec<&String> = order.image_volumes.iter().filter(|path| !is_scratch_path(path)).collect();
-    if paths.is_empty() {
+    if order.image_volumes.is_empty() && order.tasks_of_unlisted_images.is_empty() {
         return Ok(());
     }
     for user in machine.stopped_containers(order, name).await? {
-        // Another of the tasks may have a named volume at the same path.
-        for (target, volume) in
-            user.volumes.iter().filter(|(target, volume)| paths.contains(target) && volume.is_anonymous)
-        {
+        for (target, volume) in user.volumes.iter().filter(|(target, _)| is_endangered(order, &user, target)) {
             if has_written(machine, &user, &volume.name).await? {
                 return Err(Error::permanent(format!(
                     "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
@@ -35,6 +31,16 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
         }
     }
     Ok(())
+}
+
+fn is_endangered(order: &TransferOrder, user: &VolumeUser, target: &String) -> bool {
+    let is_unlisted = user.task.is_some_and(|id| order.tasks_of_unlisted_images.contains(&id.to_string()));
+    // A named volume below the path is where the user keeps the data.
+    let has_inner = || user.volumes.iter().any(|(inner, it)| !it.is_anonymous && Path::new(inner).starts_with(target));
+    // Another of the tasks may have a named volume at the same path.
+    user.volumes[target].is_anonymous
+        && !is_scratch_path(target)
+        && (order.image_volumes.contains(target) || (is_unlisted && !has_inner()))
 }
 
 /// A task that writes into an anonymous volume around its mount of a named one.
@@ -147,4 +153,32 @@ fn is_written(file: &Metadata, created_at_s: i64, started_at_ms: Option<u64>) ->
     let born = file.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let is_new = born.zip(started_at_ms).is_some_and(|(born, started_at_ms)| born.as_millis() > started_at_ms.into());
     file.is_file() && (file.mtime() >= created_at_s || is_new)
+}
+
+#[cfg(test)]
+mod tests {
+    use goat_core::model::TaskId;
+
+    use super::*;
+
+    #[test]
+    fn the_volumes_of_an_image_that_is_not_reported_yet_are_endangered() {
+        let mounts = [("/uploads", true), ("/tmp", true), ("/srv", true), ("/srv/data", false)];
+        let mounted = |is_anonymous| MountedVolume { name: "v".into(), is_anonymous, subpath: PathBuf::new() };
+        let task = TaskId::from_bits(1);
+        let user = VolumeUser {
+            container_id: "c".into(),
+            name: "web".into(),
+            task: Some(task),
+            can_write: true,
+            is_by_path: false,
+            is_paused: false,
+            created_at_s: 0,
+            volumes: mounts.map(|(target, is_anonymous)| (target.into(), mounted(is_anonymous))).into(),
+        };
+        for (unlisted, expected) in [(vec![task.to_string()], &["/uploads"][..]), (Vec::new(), &[])] {
+            let order = TransferOrder { tasks_of_unlisted_images: unlisted, ..TransferOrder::default() };
+            assert_eq!(Vec::from_iter(user.volumes.keys().filter(|it| is_endangered(&order, &user, it))), expected);
+        }
+    }
 }

@@ -14,7 +14,8 @@ use goat_core::state::command::Action;
 use goat_core::volumes::groups::slots_moving;
 use goat_core::volumes::targets::spared_volumes;
 use goat_core::volumes::transfers::{
-    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at, transfers_of,
+    TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at,
+    tasks_of_unlisted_images, transfers_of,
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
@@ -191,6 +192,8 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         let state = group.view().read();
         let here = state.tasks_stopped_by(row).into_iter().filter(|task| task.node == Some(node));
         order.stopped_tasks = here.map(|task| task.id.to_string()).collect();
+        order.tasks_of_unlisted_images =
+            tasks_of_unlisted_images(&state, row).map(|task| task.id.to_string()).collect();
     }
     if row.node != node {
         order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string() }));
