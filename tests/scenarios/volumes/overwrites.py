@@ -428,6 +428,17 @@ def test_an_export_names_a_job_that_may_write_meanwhile(cluster: Cluster, direct
     assert "a task of tidy can write" in warnings and "of db" not in warnings
 
 
+def test_a_restore_says_that_a_failing_job_is_tried_again(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, "--pause"))
+    cluster.create_container_service("migrate", ":", "--mount", "data:/data", "--mode", "replicated-job", "--detach")
+    wait_until("the job runs", lambda: cluster.running("migrate"))
+    restore = cluster.attempt("volume", "restore", "data", "--force", "--detach")
+    expect(restore.stderr, "it is tried again, also on the new data of data", "`goatctl job stop migrate`")
+    cluster.goatctl("job", "stop", "migrate")
+    wait_until("the restore has ended", lambda: not cluster.active_transfers())
+
+
 def test_an_export_warns_of_an_empty_volume_and_of_a_failed_load(cluster: Cluster, directory: Path) -> None:
     def warnings(archive: str) -> str:
         export = cluster.attempt("volume", "export", "data", directory / archive)

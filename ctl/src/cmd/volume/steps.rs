@@ -100,7 +100,13 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
         let Some(task) = last_task(context, *id).await? else { continue };
         // A transfer waits for such a task, and then replaces its work.
         let will_end = spec.job.is_some() || spec.is_marked_as_awaited() || is_step_of(&all, &spec.name);
-        let state = match parse_enum("state", &task.state) {
+        let task_state = parse_enum::<TaskState>("state", &task.state);
+        let has_ended = task_state.as_ref().is_ok_and(|state| state.is_terminal());
+        if will_end && !has_ended && spec.restart.condition == RestartCondition::OnFailure {
+            warn_of_retries(spec, volume);
+            continue;
+        }
+        let state = match task_state {
             Ok(TaskState::Complete) => "has completed",
             Ok(TaskState::Running) if will_end => "is running",
             // The tasks of its release wait for it, and it may have failed because of the earlier data.
@@ -143,6 +149,17 @@ pub(super) async fn name_overtaken(context: &CommandContext, transfer: &Transfer
 fn stays_completed(spec: &ServiceSpec) -> bool {
     spec.job.as_ref().is_none_or(|job| job.schedule.is_none())
         && matches!(spec.restart.condition, RestartCondition::No | RestartCondition::OnFailure)
+}
+
+/// A transfer waits for one attempt, and not for all: the new data may be what lets the next one succeed.
+fn warn_of_retries(spec: &ServiceSpec, volume: &str) {
+    let name = &spec.name;
+    let stop = if spec.job.is_some() { format!("job stop {name}") } else { format!("service scale {name} 0") };
+    print_stderr(&format!(
+        "warning: {name} has not completed; if it fails, it is tried again, also on the new data of {volume}, unless you run \
+         `goatctl {stop}`; if it completes before that data arrives, `{}` repeats it",
+        repeating_command(spec)
+    ));
 }
 
 fn repeating_command(spec: &ServiceSpec) -> String {
