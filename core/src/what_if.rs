@@ -175,9 +175,41 @@ impl Predictor {
         };
         prediction.services =
             if prediction.keeps_quorum() { self.with_leader(loss) } else { self.without_leader(loss) };
+        self.add_waiting_services(loss, &mut prediction.services);
         prediction.services.sort_by(|a, b| (b.effect, &a.name).cmp(&(a.effect, &b.name)));
         prediction.findings = findings::find(self.state(), self.surroundings.now_ms, &prediction);
         prediction
+    }
+
+    /// Adds the services that wait for a drained or paused node with their volumes. They are down already, and would stay so.
+    fn add_waiting_services(&self, loss: &Loss, effects: &mut Vec<ServiceEffect>) {
+        let state = self.state();
+        let is_lost =
+            |id: &NodeId| loss.nodes.contains(id) && state.node(*id).is_some_and(|node| node.state == NodeState::Ready);
+        let lost_home = |task: &Task| {
+            let homes = state.volumes().homes(state, task, state.spec_of(task)?);
+            homes.into_iter().find(|home| home.nodes.iter().all(is_lost))
+        };
+        let copies = loss.nodes.iter().flat_map(|node| state.volumes().of_node(*node));
+        let users = copies.flat_map(|copy| state.services_mounting(&copy.name)).filter(|it| it.spec.job.is_none());
+        for (id, service) in BTreeMap::from_iter(users.map(|service| (service.id, service))) {
+            let homes = Vec::from_iter(self.base.stuck_tasks(id).filter_map(lost_home));
+            let Some(home) = homes.first().filter(|_| effects.iter().all(|effect| effect.id != id)) else { continue };
+            let running = state.running(id);
+            let before = running + homes.len() as u32;
+            effects.push(ServiceEffect {
+                id,
+                name: service.spec.name.clone(),
+                effect: classify(service, before, running, running),
+                before,
+                during: running,
+                after: running,
+                recovery_ms: 0,
+                new_nodes: BTreeMap::new(),
+                reason: format!("it waits for its volume {} on {}", home.volume, home.node_name),
+                is_uncertain: false,
+            });
+        }
     }
 
     fn lost_tasks<'a>(&'a self, loss: &'a Loss) -> impl Iterator<Item = &'a Task> {

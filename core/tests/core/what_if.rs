@@ -4,8 +4,8 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::model::volume::FoundVolume;
 use goat_core::model::{
-    ImageInfo, Inventory, Job, Mode, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec, TaskState,
-    VolumeOptions,
+    Availability, ImageInfo, Inventory, Job, Mode, OnDisconnect, Port, PullPolicy, RestartCondition, ServiceSpec,
+    TaskState, VolumeOptions,
 };
 use goat_core::state::command::Action;
 use goat_core::volumes::node_data::image_volume_warning;
@@ -62,6 +62,15 @@ fn tasks_that_fit_nowhere_have_the_reason_of_the_scheduler() {
     assert_eq!(predictor(&leader).caveats(), []);
     leader.start(2, spec("unsized", 1));
     assert!(predictor(&leader).caveats()[0].text.starts_with("no memory is reserved for unsized"));
+}
+
+#[test]
+fn a_service_that_waits_for_a_drained_node_does_not_survive_its_loss() {
+    let mut leader = running(mounting("data", 1));
+    leader.done(Action::SetAvailability { node: W1, availability: Availability::Drain });
+    leader.run_workers_after(120_000);
+    assert_eq!(texts(&without(&leader, "w1"), FindingKind::Service), ["db stops: it waits for its volume data on w1"]);
+    assert_eq!(without(&leader, "w2").services, []);
 }
 
 #[test]
