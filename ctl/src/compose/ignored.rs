@@ -35,7 +35,11 @@ impl<'a> Ignored<'a> {
     pub fn among(&self, dir: &Path, names: &[OsString]) -> BTreeSet<OsString> {
         let is_foreign = || !self.project_dir.join(".git").exists() && self.git_ignores(&resolved(self.project_dir));
         let mut inner = dir.ancestors().take_while(|parent| parent.starts_with(self.project_dir));
-        if *self.is_project_ignored.get_or_init(is_foreign) && !inner.any(|parent| parent.join(".git").exists()) {
+        // A generated file in an ignored directory may mount the tracked ones next to that.
+        if *self.is_project_ignored.get_or_init(is_foreign)
+            && !inner.any(|parent| parent.join(".git").exists())
+            && (dir.starts_with(self.project_dir) || self.git_ignores(&resolved(dir)))
+        {
             return BTreeSet::new();
         }
         let is_wanted = |path: PathBuf| self.wanted.iter().any(|it| path.starts_with(it) || it.starts_with(&path));

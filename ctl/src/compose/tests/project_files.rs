@@ -188,6 +188,17 @@ fn the_steps_of_a_service_whose_profile_is_not_selected_are_not_pruned() {
 }
 
 #[test]
+fn a_file_in_an_ignored_directory_sends_no_ignored_files_of_a_tracked_one() {
+    let dir =
+        project_with(&[(".gitignore", b"out/\n.env\n"), ("out/own/a", b""), ("app/code", b""), ("app/.env", b"")]);
+    assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
+    let text = "name: s\nservices: {a: {image: 'a:1', volumes: ['../app:/app', './own:/own']}}";
+    let (stack, _) = load_in(&dir.path().join("out"), text, Target::default()).expect("it is valid");
+    let sent = stack.sent_directories.iter().flat_map(|it| it.files.keys()).map(|path| path.display().to_string());
+    assert_eq!(Vec::from_iter(sent), ["code", "a"]);
+}
+
+#[test]
 fn the_first_writer_of_an_existing_volume_is_told_that_an_ignored_directory_does_not_fill_it() {
     let dir = project_with(&[(".gitignore", b"/media\n"), ("media/a", b"a")]);
     assert!(std::process::Command::new("git").args(["init", "-q"]).current_dir(&dir).status().expect("git").success());
