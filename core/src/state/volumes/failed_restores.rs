@@ -2,8 +2,9 @@
 //! must not pass for one that tasks have used lately.
 
 use crate::codec::LIVES_FORMAT;
-use crate::model::Volume;
 use crate::model::transfer::{Transfer, TransferKind, TransferPhase};
+use crate::model::volume::FoundVolume;
+use crate::model::{Version, Volume};
 use crate::state::apply::Apply;
 use crate::state::{State, volumes};
 
@@ -20,9 +21,10 @@ pub(super) fn mark_target(apply: &mut Apply<'_>, transfer: &Transfer) {
     }
 }
 
-/// Marks a newly reported copy that a failed restore may have created.
-pub(super) fn mark_reported(state: &State, copy: Volume) -> Volume {
-    if state.transfers().any(|transfer| may_have_filled(state, transfer, &copy)) { marked(copy) } else { copy }
+/// Marks a newly reported copy that a failed restore may have created or filled. One with a recorded use names such a restore.
+pub(super) fn mark_reported(state: &State, copy: Volume, found: &FoundVolume) -> Volume {
+    let mut suspects = state.transfers().filter(|it| found.last_use == Version(0) || found.restored_by == Some(it.id));
+    if suspects.any(|transfer| may_have_filled(state, transfer, &copy)) { marked(copy) } else { copy }
 }
 
 /// The lost managers have most likely completed a restore that a recovery has ended.

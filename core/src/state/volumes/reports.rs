@@ -193,7 +193,7 @@ pub(in crate::state) fn report_volumes(apply: &mut Apply<'_>, id: NodeId, found:
                 // The node may return long after the recovery, and global services and transfers record no use.
                 let has_unknown_user = !is_path && apply.state.format() >= LIVES_FORMAT;
                 let row = Volume { is_spare, life: found.life, left_at_ms, is_diverged, has_unknown_user, ..row };
-                super::failed_restores::mark_reported(apply.state, row)
+                super::failed_restores::mark_reported(apply.state, row, found)
             }
             Some(Effect::Delete) => {
                 volumes::delete(apply.state, apply.rows, found.name.clone(), id);

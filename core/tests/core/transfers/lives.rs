@@ -5,7 +5,7 @@ use goat_core::model::backup::BackupMethod;
 use goat_core::model::notice::NoticeKind;
 use goat_core::model::transfer::{BackupReference, TransferChange, TransferPhase, TransferProgress, TransferWork};
 use goat_core::model::volume::FoundVolume;
-use goat_core::model::{LifeId, NodeId, OnDisconnect, ServiceSpec, TASK_LEASES_LABEL, TransferId};
+use goat_core::model::{LifeId, NodeId, OnDisconnect, ServiceSpec, TASK_LEASES_LABEL, TransferId, Version};
 use goat_core::problems::backups::backup_warnings;
 use goat_core::state::command::Action;
 use goat_core::volumes::transfers::plan_timed;
@@ -382,6 +382,25 @@ fn the_files_of_a_failed_restore_do_not_pass_for_a_recent_copy() {
         leader.run_workers();
         assert_eq!(leader.state.only_copy("data").map(|copy| copy.node), Ok(other));
         assert!(!starts_backup(&mut leader), "moved: {is_moved}");
+    }
+}
+
+#[test]
+fn a_used_copy_keeps_its_age_unless_it_names_the_failed_restore() {
+    for restored_by in [None, Some(TRANSFER)] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        leader.done(restore(TARGET, true));
+        leader.done(Action::ChangeTransfers(TransferChange::Cancel { id: TRANSFER }));
+        let found = FoundVolume {
+            name: "data".into(),
+            creator: Some(TARGET),
+            last_use: Version(1),
+            restored_by,
+            ..Default::default()
+        };
+        leader.done(Action::ReportVolumes { node: TARGET, found: vec![found] });
+        let copy = leader.state.volumes().get("data", TARGET).expect("it was reported");
+        assert_eq!(copy.left_at_ms, u64::from(restored_by.is_some()));
     }
 }
 
