@@ -60,8 +60,9 @@ impl Planner {
             _ => self.pending.remove(change.service, change.task),
         }
         // A slot above the replica count may have stood in for another one. Replicas may wait for a task of either.
+        // If the task of that one returns with its node, one of the two has to go.
         let is_displaced = |replicas: u32| {
-            change.desired == Desired::Removed
+            (change.desired == Desired::Removed || change.from == Some(TaskState::Lost))
                 && state.slots_in(change.service, replicas.saturating_add(1)..).next().is_some()
         };
         let is_surplus = |service: &Service| match service.spec.mode {
