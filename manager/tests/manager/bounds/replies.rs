@@ -168,6 +168,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "spared_volumes",
             "marked_volumes",
             "stopped_tasks",
+            "tasks_of_unlisted_images",
             "store_paths",
             "subpaths",
             "task_id",
