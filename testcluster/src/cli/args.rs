@@ -100,4 +100,7 @@ pub struct SlowDiskArgs {
     /// Additional duration of each fsync, for example 90ms; 0ms removes it
     #[arg(value_parser = humantime::parse_duration)]
     pub delay: Duration,
+    /// Also delay each renaming and deletion of a file, as a busy disk does
+    #[arg(long)]
+    pub directories: bool,
 }

@@ -140,9 +140,10 @@ async fn slow_down(control: &ControlClient, command: Command) -> Result<(), Erro
         }
         Command::SlowDisk(args) => {
             let members = ends(control, &args.members).await?;
-            control.slow_disks(&members, args.delay).await?;
+            control.slow_disks(&members, args.delay, args.directories).await?;
+            let calls = if args.directories { "fsync, renaming and deletion" } else { "fsync" };
             print_line(&format!(
-                "each fsync of {} takes {} ms longer",
+                "each {calls} of {} takes {} ms longer",
                 members.join(", "),
                 args.delay.as_secs_f64() * 1e3
             ));

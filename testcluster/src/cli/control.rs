@@ -84,6 +84,8 @@ pub enum ControlRequest {
     SlowDisk {
         name: String,
         delay_us: u64,
+        #[serde(default)]
+        has_slow_directories: bool,
     },
     Heal,
     /// Stops the cluster. The response is sent when all members have exited.
@@ -202,7 +204,9 @@ async fn perform(cluster: &Cluster, request: ControlRequest) -> ControlResponse 
             cluster.delay(&from, &to, one_way, Duration::from_millis(delay_ms))
         }
         ControlRequest::Shape { from, to, one_way, shape } => cluster.shape(&from, &to, one_way, shape),
-        ControlRequest::SlowDisk { name, delay_us } => cluster.slow_disk(&name, Duration::from_micros(delay_us)),
+        ControlRequest::SlowDisk { name, delay_us, has_slow_directories } => {
+            cluster.slow_disk(&name, Duration::from_micros(delay_us), has_slow_directories)
+        }
         ControlRequest::Heal => cluster.heal(),
         ControlRequest::Down { .. } => unreachable!("handled by the caller"),
     })

@@ -61,14 +61,14 @@ impl Cluster {
     }
 
     /// Slows down every fsync of a member by `delay`; zero removes the delay.
-    pub fn slow_disk(&self, name: &str, delay: Duration) -> Result<(), Error> {
+    pub fn slow_disk(&self, name: &str, delay: Duration, has_slow_directories: bool) -> Result<(), Error> {
         let member = self.layout.find(name)?;
         if !self.options.slow_disks {
             return Err(Error::usage(
                 "this cluster was started without slow disks; start it again with `testcluster up --slow-disks`",
             ));
         }
-        slow_disk::set(&self.layout, member, delay)
+        slow_disk::set(&self.layout, member, delay, has_slow_directories)
     }
 
     /// Removes all cuts, traffic shapes and disk delays.

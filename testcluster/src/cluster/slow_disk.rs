@@ -1,6 +1,6 @@
 //! Simulates slow disks: a preloaded library delays every sync of a member.
 //!
-//! Each member has a file of eight bytes with the current delay, so that it can be changed while the member runs.
+//! Each member has a file with the current delays of syncs and of directories, so that they can be changed while the member runs.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,14 +41,15 @@ pub fn prepare(
     let library = library(binaries)?.display().to_string();
     let dir = layout.dir.join(DIR);
     std::fs::create_dir_all(&dir).map_err(Error::io("make", &dir))?;
-    set(layout, member, Duration::ZERO)?;
+    set(layout, member, Duration::ZERO, false)?;
     let preload = preloaded.map_or_else(|| library.clone(), |others| format!("{others}:{library}"));
     let file = delay_file(layout, member).display().to_string();
     Ok(vec![("LD_PRELOAD".to_owned(), preload), ("SLOW_DISK".to_owned(), file)])
 }
 
 /// Sets the delay of each sync of the member; zero removes it.
-pub fn set(layout: &Layout, member: Member, delay: Duration) -> Result<(), Error> {
+/// With `has_slow_directories`, the renaming and the deletion of a file get the delay, too.
+pub fn set(layout: &Layout, member: Member, delay: Duration, has_slow_directories: bool) -> Result<(), Error> {
     if delay > MAX_DELAY {
         return Err(Error::usage(format!(
             "a disk delay of {} ms exceeds the maximum of {} ms",
@@ -57,23 +58,24 @@ pub fn set(layout: &Layout, member: Member, delay: Duration) -> Result<(), Error
         )));
     }
     let us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
+    let directory_us = if has_slow_directories { us } else { 0 };
     let path = delay_file(layout, member);
     // Written in place: the member has it mapped.
     let write = || {
         use std::os::unix::fs::FileExt as _;
         let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(&path)?;
-        file.write_all_at(&us.to_ne_bytes(), 0)
+        file.write_all_at([us.to_ne_bytes(), directory_us.to_ne_bytes()].as_flattened(), 0)
     };
     write().map_err(Error::io("write", &path))
 }
 
 /// Sets the same delay for all members.
 pub fn set_all(layout: &Layout, delay: Duration) -> Result<(), Error> {
-    layout.members().try_for_each(|member| set(layout, member, delay))
+    layout.members().try_for_each(|member| set(layout, member, delay, false))
 }
 
 /// Returns the delay of each sync of the member, or `None` if the cluster was started without the library.
 pub fn get(layout: &Layout, member: Member) -> Option<Duration> {
     let bytes = std::fs::read(delay_file(layout, member)).ok()?;
-    Some(Duration::from_micros(u64::from_ne_bytes(bytes.try_into().ok()?)))
+    Some(Duration::from_micros(u64::from_ne_bytes(*bytes.first_chunk()?)))
 }

@@ -126,10 +126,16 @@ impl ControlClient {
     }
 
     /// Delays every fsync of the given members.
-    pub async fn slow_disks(&self, members: &[String], delay: Duration) -> Result<(), Error> {
+    /// With `has_slow_directories`, also delays the renaming and the deletion of files.
+    pub async fn slow_disks(
+        &self,
+        members: &[String],
+        delay: Duration,
+        has_slow_directories: bool,
+    ) -> Result<(), Error> {
         let delay_us = u64::try_from(delay.as_micros()).unwrap_or(u64::MAX);
         for name in members {
-            self.ask(&ControlRequest::SlowDisk { name: name.clone(), delay_us }).await?;
+            self.ask(&ControlRequest::SlowDisk { name: name.clone(), delay_us, has_slow_directories }).await?;
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     for (fsync_ms, measure) in STEPS {
         let what = format!("fsync of {fsync_ms} ms on all managers");
         let period = Period::begin(ctx, &what).await?;
-        ctx.control().slow_disks(&managers, Duration::from_millis(fsync_ms)).await?;
+        ctx.control().slow_disks(&managers, Duration::from_millis(fsync_ms), false).await?;
         ctx.timeline.record(format!("{what}, {WRITERS} writers"));
         let writers = Recorder::start(ctx.client(), WRITERS, WRITES_PER_S);
         tokio::time::sleep(ctx.step_duration(fsync_ms == LONGEST_MS)).await;
