@@ -8,7 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use crate::disk_wait;
 
 /// The mode of every written file: these files hold keys, or data that could contain secrets.
 const MODE: u32 = 0o600;
@@ -27,6 +27,10 @@ pub enum Durability {
 /// # Errors
 /// The first system call that failed. The old file is then unchanged, unless only the directory could not be synced.
 pub fn replace(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
+    disk_wait::in_place(|| write_and_rename(path, bytes, durability))
+}
+
+fn write_and_rename(path: &Path, bytes: &[u8], durability: Durability) -> io::Result<()> {
     let temporary = temporary_path(path);
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(MODE).open(&temporary)?;
     // An interrupted call, or a person, may have left the file with another mode.
@@ -89,11 +93,8 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     sync(&File::open(dir)?)
 }
 
-/// A sync can take seconds on a busy disk. If a task calls this, the other tasks of its thread move to another one meanwhile.
 fn sync(file: &File) -> io::Result<()> {
-    let has_other_threads =
-        Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if has_other_threads { tokio::task::block_in_place(|| file.sync_all()) } else { file.sync_all() }
+    disk_wait::in_place(|| file.sync_all())
 }
 
 /// Makes the creation, renaming or removal of a file durable.

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! atomic_file     writes files so that a crash leaves the old contents or the new ones
+//! disk_wait       lets other tasks run while one waits for the disk
 //! task_set        spawns, cancels and joins background tasks
 //! backoff         delays between retries
 //! clock           the wall clock, and the monotonic clock for leases
@@ -21,6 +22,7 @@ pub mod atomic_file;
 pub mod backoff;
 pub mod clock;
 pub mod config_file;
+pub mod disk_wait;
 pub mod error_chain;
 pub mod linger;
 pub mod man;

@@ -27,7 +27,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use goat_core::model::{Driver, OnDisconnect, TaskId};
-use parking_lot::Mutex;
+use goat_system::disk_wait;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::persistence::durable;
@@ -59,15 +60,23 @@ const EXEMPT: &str = "exempt";
 #[derive(Debug, Clone)]
 pub struct FenceList {
     dir: PathBuf,
-    /// The lock also keeps the writes of a task's actor and of the control loop in order.
+    /// Never locked while a file is written, since the control loop reads the policies.
     entries: Arc<Mutex<BTreeMap<TaskId, Entry>>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Entry {
     policy: OnDisconnect,
     /// `None` until the task is about to start.
     container_id: Option<String>,
+    /// Keeps the writes of the task's actor and of the control loop in order.
+    file_lock: Arc<Mutex<()>>,
+}
+
+impl Entry {
+    fn new(policy: OnDisconnect, container_id: Option<String>) -> Self {
+        Self { policy, container_id, file_lock: Arc::default() }
+    }
 }
 
 impl FenceList {
@@ -79,7 +88,7 @@ impl FenceList {
         let exempt = list.read(EXEMPT).into_iter().map(|task| (OnDisconnect::Keep, task));
         let leased = list.all().into_iter().map(|task| (task.meta.on_disconnect, task));
         for (policy, task) in exempt.chain(leased) {
-            list.entries.lock().insert(task.meta.task, Entry { policy, container_id: Some(task.container_id) });
+            list.entries.lock().insert(task.meta.task, Entry::new(policy, Some(task.container_id)));
         }
         Ok(list)
     }
@@ -105,12 +114,28 @@ impl FenceList {
 
     /// Adds a task before it is started, or after it was found running. Writes nothing for tasks that never had a lease.
     pub fn add(&self, meta: &TaskMeta, container_id: &str) -> Result<(), durable::Error> {
-        let mut entries = self.entries.lock();
-        let policy = entries.get(&meta.task).map_or(meta.on_disconnect, |entry| entry.policy);
-        if policy.is_leased() || meta.on_disconnect.is_leased() {
-            self.write(meta, policy, container_id)?;
-        }
-        entries.insert(meta.task, Entry { policy, container_id: Some(container_id.into()) });
+        self.change(meta, |entry| {
+            if entry.policy.is_leased() || meta.on_disconnect.is_leased() {
+                self.write(meta, entry.policy, container_id)?;
+            }
+            entry.container_id = Some(container_id.into());
+            Ok(())
+        })
+    }
+
+    /// Lets `work` write the files of a task, and change a copy of its entry. That replaces the entry if `work` succeeds.
+    fn change(
+        &self,
+        meta: &TaskMeta,
+        work: impl FnOnce(&mut Entry) -> Result<(), durable::Error>,
+    ) -> Result<(), durable::Error> {
+        let current =
+            || self.entries.lock().entry(meta.task).or_insert_with(|| Entry::new(meta.on_disconnect, None)).clone();
+        let file_lock = current().file_lock;
+        let _turn = lock_files(&file_lock);
+        let mut entry = current();
+        work(&mut entry)?;
+        self.entries.lock().insert(meta.task, entry);
         Ok(())
     }
 
@@ -121,18 +146,18 @@ impl FenceList {
         policy: OnDisconnect,
         container_id: Option<&str>,
     ) -> Result<(), durable::Error> {
-        let mut entries = self.entries.lock();
-        let entry = entries.get(&meta.task);
-        if entry.map_or(meta.on_disconnect, |entry| entry.policy) == policy {
+        if self.policy_of(meta) == policy {
             return Ok(());
         }
-        let container_id = entry.and_then(|entry| entry.container_id.as_deref()).or(container_id).map(str::to_owned);
-        if let Some(container_id) = &container_id {
-            self.write(meta, policy, container_id)?;
-            self.remove_file(meta.task, if policy.is_leased() { EXEMPT } else { LEASED });
-        }
-        entries.insert(meta.task, Entry { policy, container_id });
-        Ok(())
+        self.change(meta, |entry| {
+            entry.policy = policy;
+            entry.container_id = entry.container_id.take().or_else(|| container_id.map(str::to_owned));
+            if let Some(container_id) = &entry.container_id {
+                self.write(meta, policy, container_id)?;
+                self.remove_file(meta.task, if policy.is_leased() { EXEMPT } else { LEASED });
+            }
+            Ok(())
+        })
     }
 
     fn write(&self, meta: &TaskMeta, policy: OnDisconnect, container_id: &str) -> Result<(), durable::Error> {
@@ -157,16 +182,15 @@ impl FenceList {
 
     /// Removes a task that does not run any more. Succeeds if it is not listed.
     pub fn remove(&self, task: TaskId) {
-        let mut entries = self.entries.lock();
-        entries.remove(&task);
+        let file_lock = self.entries.lock().get(&task).map(|entry| entry.file_lock.clone()).unwrap_or_default();
+        let _turn = lock_files(&file_lock);
+        self.entries.lock().remove(&task);
         self.remove_file(task, LEASED);
         self.remove_file(task, EXEMPT);
     }
 
     fn remove_file(&self, task: TaskId, extension: &str) {
-        if let Err(error) = std::fs::remove_file(self.path(task, extension))
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
+        if let Err(error) = durable::remove_all(&[self.path(task, extension)]) {
             tracing::warn!(task_id = %task, %error, "a task could not be removed from the watchdog's fence list");
         }
     }
@@ -190,6 +214,11 @@ impl FenceList {
         };
         paths.filter(|path| path.extension().is_some_and(|found| found == extension)).filter_map(read).collect()
     }
+}
+
+/// The holder of the lock may be waiting for the disk.
+fn lock_files(lock: &Mutex<()>) -> MutexGuard<'_, ()> {
+    lock.try_lock().unwrap_or_else(|| disk_wait::in_place(|| lock.lock()))
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ mod connect;
 mod direct_route;
 mod exec;
 mod image_queries;
-mod last_relay;
 mod logs;
 pub mod orphans;
 mod register;
@@ -150,8 +149,8 @@ async fn send(to_leader: &mpsc::Sender<WorkerMessage>, message: worker_message::
 /// Establishes and runs sessions until the agent stops. Dropping the future ends the session and nothing else.
 pub async fn run(deps: SessionDeps) {
     let mut dialer = connect::Dialer::default();
-    let root = deps.node.identity.root();
-    if let Some(leader) = last_relay::read(root) {
+    // This agent has only the rest of the last one's lease, and would spend much of it on that leader.
+    if let Some(leader) = deps.node.identity.relayed_to() {
         dialer.mark_lost(&leader);
     }
     let mut direct_attempts = direct_route::Attempts::new();
@@ -165,7 +164,7 @@ pub async fn run(deps: SessionDeps) {
         };
         let (address, heartbeat_interval) = (opened.address.clone(), opened.heartbeat_interval);
         info!(manager = address, raft_term = opened.term, "session with the leader");
-        last_relay::write(root, opened.relayed_to.as_deref());
+        deps.node.identity.set_relayed_to(opened.relayed_to.clone());
         deps.meters.session_began(&address, opened.relayed_to.is_some());
         has_warned = has_warned || warn_if_unreachable(&deps);
         deps.signals.current_session.send_replace(Some(CurrentSession { manager: address.clone(), term: opened.term }));

@@ -1,6 +1,8 @@
 //! Workers during changes of the group of managers.
 
-use goat_tests::cluster::{Cluster, until};
+use std::path::{Path, PathBuf};
+
+use goat_tests::cluster::{Cluster, text, until};
 use serde_json::Value;
 
 #[test]
@@ -69,6 +71,51 @@ fn leased_tasks_outlast_a_new_leader_on_workers_whose_disks_are_slow_or_take_no_
     std::fs::remove_dir(&obstacle).expect("it is empty");
     until("the repaired disk has the new term", || saved_term("w2") == term);
     assert_eq!(cluster.running("task ls"), tasks);
+}
+
+/// Returns a cluster with a leased task, and the directory of its process in /proc. Each change of the worker's directories takes longer than a lease.
+fn with_slow_directories() -> (Cluster, PathBuf) {
+    let cluster = Cluster::up_with(3, 1, "--runtime process --slow-disks");
+    cluster.ok("run --name web --on-disconnect stop --driver process /bin/sleep 1000");
+    let process = text(&cluster.json("task ls")[0]["container_id"]).replace("pid:", "/proc/");
+    cluster.testcluster("slow-disk w1 3500ms --directories");
+    (cluster, process.into())
+}
+
+/// Returns how many leases the leader has granted.
+fn grants(cluster: &Cluster) -> u64 {
+    let (_, page) = crate::observe::get(cluster, &cluster.leader(), "/metrics");
+    let count = page.lines().find_map(|line| line.strip_prefix("goat_dispatcher_grants_total "));
+    count.expect("the leader has the metric").parse().expect("it is a number")
+}
+
+/// Waits for the heartbeats of two leases. The process must have outlasted them; a report of its end would be slow, too.
+fn assert_keeps_running(cluster: &Cluster, process: &Path) {
+    let before = grants(cluster);
+    until("the worker has renewed its lease ten times", || grants(cluster) >= before + 10);
+    assert!(process.exists(), "the task has ended");
+}
+
+#[test]
+fn a_leased_task_outlasts_a_new_leader_on_a_worker_whose_directories_are_slow() {
+    let (cluster, process) = with_slow_directories();
+    cluster.ok("operator raft transfer-leader");
+    assert_keeps_running(&cluster, &process);
+    // The agent would stop slowly.
+    cluster.testcluster("heal");
+}
+
+#[test]
+fn a_leased_task_outlasts_the_start_of_others_on_a_worker_whose_directories_are_slow() {
+    let (cluster, process) = with_slow_directories();
+    cluster.ok(
+        "service create --detach --name more --replicas 3 --on-disconnect stop --driver process -- /bin/sleep 1000",
+    );
+    assert_keeps_running(&cluster, &process);
+    cluster.ok("operator raft transfer-leader");
+    assert_keeps_running(&cluster, &process);
+    // The agent would stop slowly.
+    cluster.testcluster("heal");
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn read_source(path: &str) -> String {
 }
 
 /// Requests a page and returns its status and text.
-fn get(cluster: &Cluster, name: &str, page: &str) -> (u16, String) {
+pub fn get(cluster: &Cluster, name: &str, page: &str) -> (u16, String) {
     let address = format!("{}:{PORT}", cluster.ip(name));
     let mut stream = TcpStream::connect(&address).unwrap_or_else(|error| panic!("{name} at {address}: {error}"));
     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a socket");

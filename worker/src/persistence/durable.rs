@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use goat_system::atomic_file::{self, Durability};
+use goat_system::disk_wait;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -81,22 +82,22 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 
 /// Removes a file durably. Succeeds if it does not exist.
 pub fn remove(path: &Path) -> Result<(), Error> {
-    if existed(path, fs::remove_file(path))? { sync_parent(path) } else { Ok(()) }
+    if existed(path, || fs::remove_file(path))? { sync_parent(path) } else { Ok(()) }
 }
 
 /// Removes files without syncing: after a power loss some may exist again. Succeeds if some do not exist.
 pub fn remove_all(paths: &[PathBuf]) -> Result<(), Error> {
-    paths.iter().try_for_each(|path| existed(path, fs::remove_file(path)).map(drop))
+    paths.iter().try_for_each(|path| existed(path, || fs::remove_file(path)).map(drop))
 }
 
 /// Renames a file within its directory, durably. Succeeds if it does not exist.
 pub fn rename(path: &Path, to: &Path) -> Result<(), Error> {
-    if existed(path, fs::rename(path, to))? { sync_parent(path) } else { Ok(()) }
+    if existed(path, || fs::rename(path, to))? { sync_parent(path) } else { Ok(()) }
 }
 
 /// Returns `false` if the file did not exist.
-fn existed(path: &Path, result: io::Result<()>) -> Result<bool, Error> {
-    match result {
+fn existed(path: &Path, change: impl FnOnce() -> io::Result<()>) -> Result<bool, Error> {
+    match disk_wait::in_place(change) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(io_error(path)(error)),
@@ -106,7 +107,7 @@ fn existed(path: &Path, result: io::Result<()>) -> Result<bool, Error> {
 /// Creates a directory with its parents, accessible only to this user. Succeeds if it exists.
 pub fn make_dir(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(io_error(path))
+    disk_wait::in_place(|| fs::DirBuilder::new().recursive(true).mode(0o700).create(path)).map_err(io_error(path))
 }
 
 fn sync_parent(path: &Path) -> Result<(), Error> {

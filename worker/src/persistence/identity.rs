@@ -5,9 +5,8 @@
 //! | `lock` | locked by the running agent | never |
 //! | `node.json` | node id, cluster id | once, and again when the worker first joins |
 //! | `place.json` | where the directory was when managers accepted this worker | when that changes |
-//! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers | soon after each change, synced |
+//! | `session.json` | highest accepted term with the authorities trusted then, addresses of managers and other workers, the leader that only a relay has reached | soon after each change, synced |
 //! | `lease.json` | the lease's deadline and the machine's boot | with each grant, unsynced |
-//! | `relayed-to` | the leader that only a relay has reached | with each session, unsynced |
 //! | `fence/ID.json` | running leased tasks, for the watchdog (`fence`) | before each start, unsynced |
 //! | `watchdog.lock` | locked by the watchdog; its process and Docker's socket | by each watchdog |
 //! | `tasks/ID.json` | the journal (`journal`) | when a task runs, and when it ends |
@@ -73,6 +72,8 @@ struct SessionFile {
     managers: Vec<String>,
     #[serde(default)]
     workers: Vec<PeerWorker>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    relayed_to: Option<String>,
 }
 
 /// Another worker, to ask if no manager answers.
@@ -240,6 +241,17 @@ impl Identity {
         self.session_changed.notify_one();
     }
 
+    /// The leader that the last session has reached only through a relay.
+    pub fn relayed_to(&self) -> Option<String> {
+        self.state.lock().session.relayed_to.clone()
+    }
+
+    /// `leader` is `None` for a direct session.
+    pub fn set_relayed_to(&self, leader: Option<String>) {
+        self.state.lock().session.relayed_to = leader;
+        self.session_changed.notify_one();
+    }
+
     /// Returns when the term or the addresses may have changed since the last call. For one caller.
     pub async fn session_changed(&self) {
         self.session_changed.notified().await;
@@ -339,6 +351,18 @@ mod tests {
         assert_eq!((again.node_id(), again.cluster_id(), again.term(&[])), (node, Some(cluster), 5));
         assert_eq!(again.managers(), ["a:1", "b:1"]);
         assert!(!again.accept_term(4, &[]));
+    }
+
+    #[test]
+    fn a_relay_is_remembered_until_a_direct_session() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for leader in [None, Some("10.0.0.1:7700"), None] {
+            let identity = Identity::open(dir.path()).expect("opened");
+            identity.set_relayed_to(leader.map(str::to_owned));
+            identity.save_session().expect("written");
+            drop(identity);
+            assert_eq!(Identity::open(dir.path()).expect("opened again").relayed_to().as_deref(), leader);
+        }
     }
 
     #[test]

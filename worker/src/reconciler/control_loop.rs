@@ -348,19 +348,22 @@ impl Reconciler {
 
     fn remove_task(&mut self, task: TaskId) {
         self.tracked.mark_being_removed(task);
-        self.deps.fencing.fence.remove(task);
         let Some(tracked) = self.tracked.get(&task) else { return };
         let (meta, journal, removed_tx) =
             (tracked.record.meta.clone(), self.deps.journal.clone(), self.removed_tx.clone());
+        // A new session waits for this loop, which must therefore not wait for the disk.
+        let fence = self.deps.fencing.fence.clone();
         let Some(runtime) = self.deps.runtimes.get(meta.driver).cloned() else {
             // Without its runtime nothing else of the task can be removed.
             self.deps.tasks.spawn("remove-task", async move {
+                fence.remove(task);
                 let _ = journal.bury(meta.task).await;
                 let _ = removed_tx.send(meta.task).await;
             });
             return;
         };
         self.deps.tasks.spawn("remove-task", async move {
+            fence.remove(task);
             containers::remove_with_retries(&*runtime, &meta).await;
             // Last: as long as anything is left of the task, the journal must say that it has ended.
             if let Err(error) = journal.bury(meta.task).await {

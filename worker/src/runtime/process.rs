@@ -156,7 +156,7 @@ impl ProcessRuntime {
         if has_supervisor(&dir) {
             return Err(Error::Unreachable { problem: "a supervisor is already starting the task".into() });
         }
-        LaunchSpec::prepare_dir(&dir, request)?;
+        goat_system::disk_wait::in_place(|| LaunchSpec::prepare_dir(&dir, request))?;
         let mut child = runtime::agent_command(&self.supervisor)
             .arg("supervise")
             .arg(&dir)
