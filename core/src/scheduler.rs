@@ -4,6 +4,7 @@
 
 mod companions;
 mod filter;
+mod kept_room;
 pub mod pending;
 mod score;
 mod shortlist;
@@ -17,8 +18,10 @@ use crate::model::{
     Availability, Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId,
     Version, volume,
 };
+use crate::state::command::NewTask;
 use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
 use companions::Follower;
+use kept_room::KeptRoom;
 use score::TaskCounts;
 use shortlist::Shortlist;
 
@@ -92,6 +95,8 @@ pub struct PlacementRequest<'a> {
     pub tolerates_disk_pressure: bool,
     /// The tasks that transfers have stopped, and whose room is kept.
     pub returning: &'a [&'a Task],
+    /// The room that the task must leave to others. `None` if it has data on a node itself.
+    pub kept_room: Option<&'a KeptRoom<'a>>,
 }
 
 /// The failures of a slot's last tasks, which decide where the next one is tried.
@@ -147,6 +152,7 @@ pub struct Scheduler<'a> {
     discounted: HashSet<ServiceId>,
     /// Those of [`State::returning_tasks`] whose slots this plan has not placed.
     returning: Vec<&'a Task>,
+    kept_room: KeptRoom<'a>,
 }
 
 impl<'a> Scheduler<'a> {
@@ -163,7 +169,13 @@ impl<'a> Scheduler<'a> {
             addresses: AddressClaims::default(),
             discounted: HashSet::new(),
             returning: state.returning_tasks(),
+            kept_room: KeptRoom::new(state),
         }
+    }
+
+    /// Keeps the room of a task that the plan creates, if its data ties it to a node.
+    pub fn keep_room_for(&mut self, new: &NewTask) {
+        self.kept_room.add_new(self.state, new);
     }
 
     /// Places tasks as if these volumes were on a node, and only on that node.
@@ -201,6 +213,7 @@ impl<'a> Scheduler<'a> {
             }
         }
         self.returning.retain(|other| (other.service, other.slot) != (task.service, task.slot));
+        self.kept_room.release(task, node.id);
         self.claim_volumes(task, spec, node);
         self.addresses.add(self.state, node, spec);
         Ok(node.id)
@@ -266,6 +279,7 @@ impl<'a> Scheduler<'a> {
             resumes_on: self.state.resumes_on(task).filter(|_| task.node.is_none()),
             tolerates_disk_pressure: false,
             returning: &self.returning,
+            kept_room: homes.is_empty().then_some(&self.kept_room),
         };
         let is_large = self.state.nodes().len() > MAX_COMPARED_NODES && Shortlist::supports(&request);
         let best = if is_large && task.handover.is_some() {
@@ -401,6 +415,7 @@ impl<'a> Scheduler<'a> {
             resumes_on: None,
             tolerates_disk_pressure: false,
             returning: &[],
+            kept_room: None,
         };
         let counts = TaskCounts::new(self.candidates.for_request(&request), &request);
         let to = self.place(task, spec, failures).ok().and_then(|node| self.state.node(node));

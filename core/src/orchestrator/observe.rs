@@ -24,6 +24,10 @@ impl Planner {
             for step in steps.filter_map(|name| state.service_by_name(name)) {
                 self.pending.on_service_changed(step.id);
             }
+            // The room that was kept for its pending tasks may be free now.
+            if state.has_pending_retries(*id) {
+                self.pending.on_capacity_changed();
+            }
             // Tasks may have waited for its completion.
             let idle = Mode::Replicated { replicas: 0 };
             if state.service(*id).is_none_or(|service| service.removed || service.spec.mode == idle) {
@@ -78,6 +82,11 @@ impl Planner {
         // A started task may change why others are pending.
         let is_started = change.to == Some(TaskState::Assigned);
         if change.node.is_some() && (is_started || change.to.is_none_or(TaskState::is_terminal)) {
+            self.pending.on_capacity_changed();
+        }
+        // Room may have been kept for a task that now needs no node.
+        let is_wanted = change.to == Some(TaskState::Pending) && change.desired == Desired::Running;
+        if change.from == Some(TaskState::Pending) && change.node.is_none() && !is_wanted {
             self.pending.on_capacity_changed();
         }
         // An owner needs room for the followers that are ready, and the volumes of all.

@@ -53,6 +53,11 @@ impl<'a> Placer<'a> {
     /// Adds nodes to the steps that create tasks. If searches are expensive, the remaining tasks are created as pending ones, and take
     /// turns with the others.
     pub fn place_created(&mut self, created: Vec<(usize, Box<Task>)>, steps: &mut [Step], max_evaluations: usize) {
+        for step in &*steps {
+            if let Step::CreateTask(new) = step {
+                self.scheduler.keep_room_for(new);
+            }
+        }
         for (index, task) in created {
             if self.evaluations() <= max_evaluations
                 && self.state.awaited_before(&task).is_none()

@@ -81,6 +81,8 @@ fn join_reasons(counts: &[FilterCount], part: impl Fn(&FilterCount) -> String) -
 
 pub(super) fn first_refusal(candidate: &Candidate<'_>, request: &PlacementRequest<'_>) -> Option<usize> {
     let used = candidate.used.with_returning(request.returning, candidate.node.id, request.task);
+    let kept = request.kept_room.map_or(&[][..], |room| room.on(candidate.node.id));
+    let used = used.with_returning(kept, candidate.node.id, request.task);
     let candidate = Candidate { node: candidate.node, used: &used };
     Filter::ALL.iter().position(|filter| !filter.passes(&candidate, request))
 }

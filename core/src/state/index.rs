@@ -24,6 +24,8 @@ pub(super) struct Indexes {
     pub spec_use: HashMap<(ServiceId, Version), SpecUse>,
     pub by_node: HashMap<NodeId, BTreeSet<TaskId>>,
     pub pending: BTreeSet<TaskId>,
+    /// The pending tasks that are not the first of their slots. Services without any are omitted.
+    pub pending_retries: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     /// The successors that have not ended. Services without any are omitted.
     pub successors: HashMap<ServiceId, BTreeSet<TaskId>>,
     pub running: HashMap<ServiceId, u32>,
@@ -169,6 +171,9 @@ impl Indexes {
         }
         if is_pending(task) {
             self.pending.insert(task.id);
+            if task.attempt > 1 {
+                self.pending_retries.entry(task.service).or_default().insert(task.id);
+            }
         }
         if task.handover.is_some() && !task.state.is_terminal() {
             self.successors.entry(task.service).or_default().insert(task.id);
@@ -232,7 +237,14 @@ impl Indexes {
                 }
             }
         }
-        self.pending.remove(&task.id);
+        if self.pending.remove(&task.id)
+            && let Some(retries) = self.pending_retries.get_mut(&task.service)
+        {
+            retries.remove(&task.id);
+            if retries.is_empty() {
+                self.pending_retries.remove(&task.service);
+            }
+        }
         if let Some(successors) = task.handover.and_then(|_| self.successors.get_mut(&task.service)) {
             successors.remove(&task.id);
             if successors.is_empty() {

@@ -22,7 +22,8 @@ use crate::model::backup::VolumeBackups;
 use crate::model::id::mix;
 use crate::model::volume::RequiredData;
 use crate::model::{
-    Availability, LifeId, Mount, Node, NodeId, NodeState, ServiceSpec, Task, TaskState, Version, Volume, volume,
+    Availability, LifeId, Mount, Node, NodeId, NodeState, ServiceId, ServiceSpec, Task, TaskId, TaskState, Version,
+    Volume, volume,
 };
 
 /// Maximum number of nodes that are examined for the data of one path.
@@ -150,6 +151,15 @@ impl Volumes {
 }
 
 impl State {
+    /// Returns the pending tasks that are not the first of their slots, by service.
+    pub(crate) fn pending_retries(&self) -> impl Iterator<Item = (ServiceId, &BTreeSet<TaskId>)> {
+        self.index.pending_retries.iter().map(|(service, tasks)| (*service, tasks))
+    }
+
+    pub(crate) fn has_pending_retries(&self, service: ServiceId) -> bool {
+        self.index.pending_retries.contains_key(&service)
+    }
+
     /// Whether a node was removed, or has lost its name to a worker with a new identity.
     pub(crate) fn is_node_gone(&self, id: NodeId) -> bool {
         self.node(id).is_none_or(|node| node.state == NodeState::Down && node.has_lost_its_name())

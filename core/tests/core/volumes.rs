@@ -1,5 +1,6 @@
 //! Tasks stay with their volumes, and share no unit of a generic resource.
 
+mod kept_room;
 mod node_data;
 
 use std::collections::BTreeSet;
