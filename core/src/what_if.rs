@@ -194,7 +194,16 @@ impl Predictor {
         let users = copies.flat_map(|copy| state.services_mounting(&copy.name)).filter(|it| it.spec.job.is_none());
         for (id, service) in BTreeMap::from_iter(users.map(|service| (service.id, service))) {
             let homes = Vec::from_iter(self.base.stuck_tasks(id).filter_map(lost_home));
-            let Some(home) = homes.first().filter(|_| effects.iter().all(|effect| effect.id != id)) else { continue };
+            let Some(home) = homes.first() else { continue };
+            let reason = format!("it waits for its volume {} on {}", home.volume, home.node_name);
+            if let Some(known) = effects.iter_mut().find(|effect| effect.id == id) {
+                known.before += homes.len() as u32;
+                known.effect = classify(service, known.before, known.during, known.after);
+                if known.reason.is_empty() {
+                    known.reason = reason;
+                }
+                continue;
+            }
             let running = state.running(id);
             let before = running + homes.len() as u32;
             effects.push(ServiceEffect {
@@ -206,7 +215,7 @@ impl Predictor {
                 after: running,
                 recovery_ms: 0,
                 new_nodes: BTreeMap::new(),
-                reason: format!("it waits for its volume {} on {}", home.volume, home.node_name),
+                reason,
                 is_uncertain: false,
             });
         }

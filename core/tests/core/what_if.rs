@@ -11,7 +11,7 @@ use goat_core::state::command::Action;
 use goat_core::volumes::node_data::image_volume_warning;
 use goat_core::what_if::{Effect, FindingKind, Prediction, Predictor, Surroundings, losses_by_label, machines};
 
-use crate::support::{GIB, Leader, W1, needing, on_node, restarting, roomy, sized, spec, tcp};
+use crate::support::{GIB, Leader, W1, WEB, needing, on_node, restarting, roomy, sized, spec, tcp};
 use crate::transfers::{advance_to, backups, running};
 use crate::volumes::mounting;
 
@@ -71,6 +71,20 @@ fn a_service_that_waits_for_a_drained_node_does_not_survive_its_loss() {
     leader.run_workers_after(120_000);
     assert_eq!(texts(&without(&leader, "w1"), FindingKind::Service), ["db stops: it waits for its volume data on w1"]);
     assert_eq!(without(&leader, "w2").services, []);
+}
+
+#[test]
+fn a_replica_that_waits_for_a_paused_node_is_lost_with_the_one_that_runs_there() {
+    let mut leader = Leader::running(1, mounting("data-{{.Task.Slot}}", 2));
+    add_managers(&mut leader, 3);
+    leader.node(2, roomy());
+    leader.done(Action::SetAvailability { node: W1, availability: Availability::Pause });
+    leader.done(Action::ScaleService { id: WEB, replicas: 3 });
+    leader.end_newest(WEB, 1, TaskState::Failed);
+    leader.run_workers_after(120_000);
+    assert_eq!(leader.picture(WEB), ["1 pending -", "2 running w1", "3 running w2"]);
+    let effects = without(&leader, "w1").services.into_iter().map(|it| (it.effect, it.before, it.after));
+    assert_eq!(Vec::from_iter(effects), [(Effect::Shrinks, 3, 1)]);
 }
 
 #[test]
