@@ -6,6 +6,7 @@
 //! The model knows what the state knows. It assumes that a task that gets a node runs there, unless its image or its path is
 //! known to be missing.
 
+mod empty_start;
 mod findings;
 mod machines;
 mod model;

@@ -338,7 +338,7 @@ fn is_local(mount: &Mount) -> bool {
     })
 }
 
-pub(crate) fn is_of_one_slot(mount: &Mount) -> bool {
+pub fn is_of_one_slot(mount: &Mount) -> bool {
     depends_on(mount, &[Placeholder::TaskSlot, Placeholder::TaskName])
 }
 

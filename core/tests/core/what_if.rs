@@ -88,6 +88,22 @@ fn a_replica_that_waits_for_a_paused_node_is_lost_with_the_one_that_runs_there()
 }
 
 #[test]
+fn an_empty_start_is_predicted_to_fail_only_without_room() {
+    let mut leader = Leader::new();
+    leader.node(1, sized(1_000, 3 * GIB));
+    leader.start(1, ServiceSpec { reservations: needing(100, 2 * GIB), ..mounting("data", 1) });
+    leader.node(2, sized(1_000, GIB));
+    let unplaced = |leader: &Leader| predictor(leader).unplaced_after_giving_up("data").expect("no task mounts it");
+    leader.lose(W1);
+    leader.run_workers();
+    let [placement] = &unplaced(&leader)[..] else { panic!("{:?}", unplaced(&leader)) };
+    assert_eq!((&*placement.service, placement.unplaced), ("db", 1));
+    assert!(placement.reason.contains("1 lack memory"), "{}", placement.reason);
+    leader.node(3, roomy());
+    assert_eq!(unplaced(&leader), []);
+}
+
+#[test]
 fn the_volume_of_a_device_is_saved_by_a_dump() {
     let remedy_for = |spec| {
         let findings = without(&running(spec), "w1").findings;

@@ -8,7 +8,7 @@ use goat_core::model::{Availability, ManagerRole};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::what_if::{
-    Effect, Finding, FindingKind, Loss, Prediction, Predictor, Surroundings, losses_by_label, machines,
+    Effect, Finding, FindingKind, Loss, Placement, Prediction, Predictor, Surroundings, losses_by_label, machines,
 };
 use goat_proto::convert::WireEnum;
 use goat_proto::v1;
@@ -72,7 +72,13 @@ async fn predict(
         if let Some(leaving) = leaving(&state, &request)? {
             change.get_or_insert_with(Vec::new).push(leaving);
         }
-        answer(&Predictor::new(state, surroundings), change, &request)
+        let now = Predictor::new(state, surroundings);
+        if request.given_up_volume.is_empty() {
+            return answer(&now, change, &request);
+        }
+        let unplaced = now.unplaced_after_giving_up(&request.given_up_volume).map_err(|it| refusal_status(&it))?;
+        let placements = unplaced.into_iter().take(MAX_ENTRIES).map(placement).collect();
+        Ok(v1::WhatIfReply { placements, ..v1::WhatIfReply::default() })
     });
     answer.await.map_err(|error| Status::internal(error.to_string()))?
 }
@@ -136,14 +142,7 @@ fn answer(
     let placements = changed.iter().flat_map(|changed| changed.placements_since(now)).take(MAX_ENTRIES);
     let mut reply = v1::WhatIfReply {
         caveats: predictor.caveats().into_iter().map(finding).collect(),
-        placements: placements
-            .map(|it| v1::Placement {
-                service: it.service,
-                nodes: it.nodes.into_iter().collect(),
-                unplaced: it.unplaced,
-                reason: it.reason,
-            })
-            .collect(),
+        placements: placements.map(placement).collect(),
         ..v1::WhatIfReply::default()
     };
     let limit = Some(Duration::from_millis(request.time_limit_ms.into())).filter(|limit| !limit.is_zero());
@@ -184,6 +183,10 @@ fn keep_worse(after: &mut Prediction, before: &Prediction) {
     };
     after.findings = after.findings.iter().filter(|finding| is_worse(finding)).cloned().collect();
     after.services.clear();
+}
+
+fn placement(Placement { service, nodes, unplaced, reason }: Placement) -> v1::Placement {
+    v1::Placement { service, nodes: nodes.into_iter().collect(), unplaced, reason }
 }
 
 fn finding(Finding { kind, subject, text, remedy, backup_at_ms, caution, .. }: Finding) -> v1::Finding {

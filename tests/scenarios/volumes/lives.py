@@ -401,7 +401,7 @@ def test_a_backup_that_the_user_stops_waiting_for_is_no_success(cluster: Cluster
     [
         ("node.name==w1", False, "allow no ready node"),
         pytest.param("node.name!=w3", True, "is paused or drained", marks=pytest.mark.full),
-        pytest.param("node.name!=w3", False, "on another node than w1", marks=pytest.mark.full),
+        ("node.name!=w3", False, "would start and load the dump, since no node fits"),
     ],
 )
 def test_a_load_that_no_other_node_can_take_leaves_the_data_of_the_lost_one(

@@ -1,6 +1,7 @@
 //! `volume restore`. Files replace those of the volume. A dump needs a running task, which may have to start empty first.
 
 mod empty_start;
+mod next_task;
 mod split;
 
 use goat_core::model::backup::checksum_of_command;

@@ -288,5 +288,9 @@ pub const BOUNDS: &[(&str, &[&str], Bound)] = &[
     ("VolumeSelection", &["transfer_id", "volume"], Bound::MessageSize(MAX_COPY_REQUEST_BYTES)),
     ("WatchEventsRequest", &["service"], Bound::MaxBytes(MAX_REFERENCE_BYTES)),
     ("WebhookRequest", &["authorities", "request_id", "url"], Bound::MessageSize(MAX_REQUEST_BYTES)),
-    ("WhatIfRequest", &["drained_node", "label", "machines", "removed_manager"], Bound::MessageSize(MAX_REQUEST_BYTES)),
+    (
+        "WhatIfRequest",
+        &["drained_node", "given_up_volume", "label", "machines", "removed_manager"],
+        Bound::MessageSize(MAX_REQUEST_BYTES),
+    ),
 ];

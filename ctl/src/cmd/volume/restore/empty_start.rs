@@ -7,6 +7,7 @@ use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_proto::convert::DUMP_METHOD;
 use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, Node, Volume, VolumeBackups};
 
+use super::next_task;
 use crate::cli::ConvergeFlags;
 use crate::client::{Client, Control, new_request_id};
 use crate::cmd::apply::data::{allows, locate};
@@ -159,8 +160,11 @@ pub(super) async fn check_wants_task(context: &CommandContext, lost: &Volume, ch
     let is_step = |name: &String| mounting().any(|owner| owner.placement.after.contains(name));
     let servers: Vec<_> = mounting().filter(|spec| spec.job.is_none() && !is_step(&spec.name)).collect();
     let nodes = context.client.list_nodes(None).await?.nodes;
-    check_can_load(lost, servers, chosen, &nodes)?;
-    steps::check_have_not_failed(context, &lost.services).await
+    check_can_load(lost, servers.clone(), chosen, &nodes)?;
+    steps::check_have_not_failed(context, &lost.services).await?;
+    let loading = Vec::from_iter(servers.into_iter().filter(|spec| chosen.is_empty() || spec.name == chosen));
+    next_task::check_has_replica(lost, &loading)?;
+    next_task::check_fits(&context.client, lost, &loading).await
 }
 
 /// `chosen` is the value of `--service`, or empty.
