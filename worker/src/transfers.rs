@@ -131,9 +131,10 @@ impl Transfers {
     /// Returns the backups of a volume in the store that these variables name, as an encoded `BackupList`.
     pub async fn list_backups(&self, environment: Vec<String>, volume: &str) -> Result<Vec<u8>, String> {
         let restic = restic::Restic::new(self.machine()?, &environment).without_cache();
-        let mut snapshots = restic.open(volume).await.map_err(|error| error.text)?.snapshots;
+        let restic::Listing { mut snapshots, unreadable } = restic.open(volume).await.map_err(|error| error.text)?;
         restic.measure_for_list(&mut snapshots).await;
-        Ok(prost::Message::encode_to_vec(&BackupList { backups: restic::snapshot::describe(&snapshots) }))
+        let backups = restic::snapshot::describe(&snapshots);
+        Ok(prost::Message::encode_to_vec(&BackupList { backups, unreadable_backup: unreadable.unwrap_or_default() }))
     }
 
     /// Returns the sizes of some volumes, as an encoded `VolumeSizes`.

@@ -176,6 +176,7 @@ def test_a_new_cluster_passes_over_no_backup_that_cannot_be_read(cluster: Cluste
     cluster.goatctl("volume", "backup", "data", "--forget")
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "restore", "data", "--force", *store), f"the backup {newest.name[:8]} in the store cannot be read")
+    expect(cluster.attempt("volume", "backups", "data", *store).stderr, f"the list lacks the backup {newest.name[:8]}")
     assert restored(cluster, *store, "--backup", earlier.pop().name) == "monday"
 
 

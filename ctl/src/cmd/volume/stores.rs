@@ -32,13 +32,21 @@ pub(super) struct Listings {
     by_node: Vec<(Node, Vec<Backup>)>,
     /// The names of the nodes that have failed, with their errors.
     failures: Vec<(String, Failure)>,
+    /// The ids of backups that the store has, but that cannot be read.
+    unreadable: BTreeSet<String>,
 }
 
 impl Listings {
-    /// Says that the list may lack the backups in the directories of some nodes.
+    /// Says that the list may lack the backups in the directories of some nodes, or damaged ones.
     pub(super) fn note_failures(&self) {
         for (node, failure) in &self.failures {
             print_stderr(&format!("note: the list has nothing from {node}: {}", failure.message));
+        }
+        for id in &self.unreadable {
+            print_stderr(&format!(
+                "warning: the list lacks the backup {id}, which cannot be read and may be one of this volume; `restic check` examines \
+                 the store"
+            ));
         }
     }
 
@@ -92,6 +100,7 @@ pub(super) async fn read(
             listings.failures.push((node.name.clone(), failure));
             Default::default()
         });
+        listings.unreadable.extend(Some(list.unreadable_backup).filter(|id| !id.is_empty()));
         listings.by_node.push((node, list.backups));
     }
     Ok(listings)
@@ -122,7 +131,7 @@ mod tests {
                 |at: &u8| Backup { id: at.to_string(), time: format!("1970-01-01T00:00:0{at}Z"), ..Backup::default() };
             (Node { name: node.into(), ..Node::default() }, seconds.iter().map(backup).collect())
         };
-        let listings = Listings { by_node: vec![listing("a", &[1, 3]), listing("b", &[1, 2])], failures: Vec::new() };
+        let listings = Listings { by_node: vec![listing("a", &[1, 3]), listing("b", &[1, 2])], ..Listings::default() };
         assert_eq!(Vec::from_iter(listings.backups().into_iter().map(|it| it.id)), ["1", "2", "3"]);
         let (having, lacking) = listings.nodes_by_backup("3");
         assert_eq!(

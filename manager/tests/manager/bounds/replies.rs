@@ -27,7 +27,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("Assignments", &["tasks", "specs"]),
     ("AuditEntry", &["client", "address", "action", "target", "stack", "outcome", "detail"]),
     ("Backup", &["cluster_id", "id", "life", "method", "time"]),
-    ("BackupList", &["backups"]),
+    ("BackupList", &["backups", "unreadable_backup"]),
     ("BackupOrder", &["environment", "expected_lives", "failed_transfers"]),
     ("CertificateInfo", &["name", "hosts", "issuer", "error"]),
     ("CheckLoginReply", &["problem"]),
