@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, environment_with, expect
-from support.projects import Project, project_cluster, service, writer, writers_in_turn
+from support.projects import IDLE, Project, project_cluster, service, writer, writers_in_turn
 from support.terminal import on_terminal
 from support.waiting import wait_until
 
@@ -479,3 +479,22 @@ def test_a_tmpfs_with_options_and_a_readers_other_directory_are_noticed(project:
     expect(project.refusal(), "a tmpfs covers the mount at /data", "data is at stake")
     project.write(services | {"web": service("./data/meida:/media:ro")})
     expect(project.apply("--dry-run"), f"warning: /media of {project.name}-web changes")
+
+
+def test_a_volume_with_the_id_of_its_service_does_not_start_empty_in_silence(cluster: Cluster, project: Project) -> None:
+    project.write({"db": service("data:/data")}, volumes={"data": {"name": "of-{{.Service.ID}}"}})
+    project.apply()
+    (earlier,) = [row["name"] for row in cluster.read("volume", "ls") if row["name"].startswith("of-")]
+    cluster.goatctl("stack", "rm", project.name)
+    expect(project.apply(), "is new and starts empty", earlier)
+
+
+@pytest.mark.requires("restic")
+def test_apply_warns_of_the_backups_of_a_replica(cluster: Cluster, project: Project, directory: Path) -> None:
+    project.write({"db": service("data:/data", script=f"echo row >/data/db; {IDLE}")}, volumes={"data": {"name": "saved-{{.Task.Slot}}"}})
+    project.apply()
+    cluster.goatctl("secret", "create", "replica-password", "-", stdin="correct horse")
+    cluster.goatctl("volume", "backup", "saved-1", "--pause", "--store", directory / "store", "--password-secret", "replica-password")
+    cluster.remove_services()
+    cluster.goatctl("volume", "rm", "saved-1")
+    expect(project.apply(), "the volume saved-1 starts empty, although it has backups")

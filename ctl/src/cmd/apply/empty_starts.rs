@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use goat_core::model::ServiceSpec;
-use goat_core::model::volume::local_mounts;
+use goat_core::model::template::{self, Placeholder};
+use goat_core::model::volume::{is_of_one_node, is_of_one_slot, local_mounts, name_in_slot};
+use goat_core::model::{Mount, ServiceId, ServiceSpec};
 
 use super::data::Found;
 use crate::client::Client;
@@ -21,7 +22,8 @@ pub(super) async fn warn(
     found: &[Found],
     saved: &[String],
 ) -> Result<Arrivals, Failure> {
-    let mut names = BTreeSet::from_iter(specs.iter().flat_map(|spec| local_mounts(spec)).map(|mount| &mount.source));
+    let all_names = BTreeSet::from_iter(specs.iter().flat_map(|spec| volume_names(spec)));
+    let mut names = Vec::from_iter(&all_names);
     names.retain(|name| found.iter().all(|it| it.name != **name));
     if names.is_empty() {
         return Ok(Arrivals::default());
@@ -43,6 +45,21 @@ pub(super) async fn warn(
         }
     }
     Ok(Arrivals(arrivals))
+}
+
+/// Returns the names of the volumes of all replicas, as far as they depend on neither a node nor the service's id.
+fn volume_names(spec: &ServiceSpec) -> Vec<String> {
+    let mut names = Vec::new();
+    for mount in local_mounts(spec).filter(|mount| !is_of_one_node(mount) && !has_service_id(mount)) {
+        let slots = if is_of_one_slot(mount) { spec.replicas() } else { 1 };
+        names.extend((1..=slots).map(|slot| name_in_slot(mount, spec, ServiceId::from_bits(0), slot)));
+    }
+    names
+}
+
+/// Whether a mount gets another volume when its service is created again.
+pub(super) fn has_service_id(mount: &Mount) -> bool {
+    template::placeholders(&mount.source).any(|found| found == Placeholder::ServiceId)
 }
 
 impl Arrivals {

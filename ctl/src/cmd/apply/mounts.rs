@@ -10,6 +10,7 @@ use goat_core::model::volume::{binding_mounts, may_be_named};
 use goat_core::model::{Mode, Mount, Route, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
+use super::empty_starts::has_service_id;
 use super::findings::Findings;
 use crate::cmd::changed_mounts::{self, KnownData, MountChange, is_built, mount_at, source_of};
 use crate::cmd::file::version;
@@ -196,6 +197,9 @@ impl Comparison<'_> {
         let mut candidates: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let specs = self.planned.iter().filter_map(PlannedService::new_spec);
         for spec in specs.filter(|spec| self.spec_before(spec).is_none()) {
+            for mount in binding_mounts(spec).filter(|mount| has_service_id(mount)) {
+                candidates.entry(source_of(mount, spec)).or_default().extend(self.left_by_earlier_ids(mount, spec));
+            }
             for mount in binding_mounts(spec).filter(|mount| self.known.lacks(mount, spec)) {
                 let earlier = candidates.entry(source_of(mount, spec)).or_default();
                 earlier.extend(self.unused_volumes_like(mount).cloned());
@@ -214,6 +218,17 @@ impl Comparison<'_> {
                 list(earlier)
             ));
         }
+    }
+
+    /// Returns the volumes that a mount with the service's id in its name had for services that are gone.
+    fn left_by_earlier_ids(&self, mount: &Mount, spec: &ServiceSpec) -> Vec<String> {
+        let is_used = |name: &str| self.current.iter().any(|now| !now.removed && name.contains(&now.id.to_string()));
+        let left = self
+            .known
+            .0
+            .iter()
+            .filter(|name| !name.starts_with('/') && may_be_named(mount, spec, name) && !is_used(name));
+        left.cloned().collect()
     }
 
     /// Returns the volumes that nothing mounts, and that have the name of this stack or the key of this volume.
