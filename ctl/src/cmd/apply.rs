@@ -15,6 +15,7 @@ mod fill_order;
 mod findings;
 mod image_volumes;
 mod left_copies;
+mod lfs_pointers;
 mod lost_files;
 mod mounts;
 mod project;
@@ -115,6 +116,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
     let with_preview = args.dry_run && volumes.is_empty();
     let preview = check::check(&context.client, &planned, &networks, &files, with_preview).await?;
     check_data(context, &stack, &planned, &current, &volumes, &mut findings).await?;
+    lfs_pointers::check(&context.client, &stack, &files, &mut findings).await;
     findings.report(args.force)?;
     let sent = sent_files::SentFiles::plan(&context.client, &stack, &current, args.dry_run).await?;
     lost_files::warn(&context.client, &stack, &current).await;

@@ -162,3 +162,18 @@ def test_the_rewritten_log_of_a_local_redis_stays_out_of_the_volume(project: Pro
     project.write(f"data/{manifest}", "later parts")
     expect(project.refusal(), "belongs to the log of a local Redis", "let git ignore data")
     assert project.inside("db", f"cat /data/{manifest}") == "first parts"
+
+
+@pytest.mark.parametrize("mount", ["./www:/www", "./www:/www:ro", "./www/logo.png:/www/logo.png:ro"])
+def test_a_pointer_of_git_lfs_does_not_replace_the_real_file(project: Project, mount: str) -> None:
+    pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'4d' * 32}\nsize 7\n"
+    project.define(web=service(mount))
+    project.write("www/logo.png", "picture")
+    project.apply()
+    project.write("www/logo.png", pointer)
+    expect(project.refusal(), "www/logo.png is only a pointer of Git LFS", "git lfs pull")
+    assert project.inside("web", "cat /www/logo.png") == "picture"
+    project.apply("--force")
+    # A project that has never needed the real file goes on working.
+    project.write("www/logo.png", pointer.replace("4d", "5e"))
+    expect(project.apply(), "is sent as that")
