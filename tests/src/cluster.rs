@@ -305,6 +305,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // The directory is removed with the cluster, and a rare failure cannot be repeated.
+        if std::thread::panicking()
+            && let Ok(logs) = self.testcluster_command("logs").output()
+        {
+            eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
+        }
         if self.owned.is_some() {
             // The result is ignored: if the test has failed, only its own error matters.
             let _ = self.testcluster_command("down").output();
