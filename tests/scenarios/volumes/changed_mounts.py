@@ -11,7 +11,14 @@ from pathlib import Path
 import pytest
 from support.cluster import SHELL, WORKERS, Cluster
 from support.programs import TIMEOUT_SECONDS, environment_with, expect
-from support.projects import IDLE, Project, project_cluster, service, writer, writers_in_turn
+from support.projects import (
+    IDLE,
+    Project,
+    project_cluster,
+    service,
+    writer,
+    writers_in_turn,
+)
 from support.terminal import on_terminal
 from support.waiting import wait_until
 

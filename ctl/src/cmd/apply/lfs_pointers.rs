@@ -12,7 +12,7 @@ use super::versions::NewFile;
 use crate::client::Client;
 use crate::compose::Stack;
 
-/// The first line of a pointer and its limit, from docs/spec.md of Git LFS.
+/// The first line of a pointer and its limit, from "The Pointer" in the specification of Git LFS.
 const FIRST_LINE: &[u8] = b"version https://git-lfs.github.com/spec/v1";
 const MAX_POINTER_BYTES: u64 = 1_024;
 const REMEDY: &str = "run `git lfs pull` in the project";
