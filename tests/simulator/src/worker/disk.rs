@@ -64,10 +64,10 @@ impl Machine {
     }
 }
 
-/// Mounts the data of a task that is about to start. Returns `false` if the machine lacks data that the task requires.
-pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
+/// Returns `false` if the machine lacks data that a task requires, and nobody restores it.
+pub(super) fn find_required(world: &mut World, worker: usize, task: TaskId) -> bool {
     let machine = &world.machines[worker];
-    let Some(data) = machine.assigned_data(task).filter(|data| !data.is_empty()).cloned() else { return true };
+    let Some(data) = machine.assigned_data(task).cloned() else { return true };
     let missing: Vec<&String> =
         data.required.iter().filter(|name| !machine.disk.contents.contains_key(*name)).collect();
     let node = machine.id;
@@ -79,6 +79,17 @@ pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
             return false;
         }
     }
+    true
+}
+
+/// Mounts the data of a task that is about to start. Returns `false` if the machine lacks data that the task requires.
+pub(super) fn mount(world: &mut World, worker: usize, task: TaskId) -> bool {
+    if !find_required(world, worker, task) {
+        return false;
+    }
+    let machine = &world.machines[worker];
+    let Some(data) = machine.assigned_data(task).filter(|data| !data.is_empty()).cloned() else { return true };
+    let node = machine.id;
     invariants::data::check_start(world, worker, task, &data);
     let disk = &mut world.machines[worker].disk;
     for name in &data.stored {

@@ -175,6 +175,10 @@ fn create_container(world: &mut World, worker: usize, task: TaskId) {
     if defect_of(world, task) == Some(Defect::MissingImage) {
         return end_task(world, worker, task, TaskState::Failed, Some("image-not-found"));
     }
+    // The agent looks for the data before it holds the task, so that an update stops no other one in vain.
+    if !super::disk::find_required(world, worker, task) {
+        return end_task(world, worker, task, TaskState::Failed, Some("volume-missing"));
+    }
     invariants::deploys::on_container_created(world, task);
     if is_released(&world.machines[worker], task) {
         return start_container(world, worker, task);
