@@ -186,7 +186,18 @@ fn is_refused_redirection(line: &str) -> bool {
     is_shell && is_in_script && [": permission denied", ": read-only file system"].iter().any(|end| line.ends_with(end))
 }
 
+/// Whether a line begins with the class of an exception, as the last one of a failed program in Python, Java or JavaScript does.
+fn names_exception(line: &str) -> bool {
+    let class = line.split_once(": ").map_or("", |(class, _)| class);
+    let is_name = class.chars().all(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_'));
+    let is_class = class.rsplit('.').next().is_some_and(|it| it.starts_with(|first: char| first.is_ascii_uppercase()));
+    is_name && is_class && (class.ends_with("Error") || class.ends_with("Exception"))
+}
+
 fn reports_failure(line: &str) -> bool {
+    if names_exception(line) {
+        return true;
+    }
     let line = line.trim().to_lowercase();
     if HARMLESS.iter().any(|(start, end)| line.contains(start) && line.ends_with(end)) {
         return false;
@@ -326,6 +337,9 @@ mod tests {
             "mysqldump: Couldn't execute 'show create table `v`': SHOW VIEW command denied",
             "2027-01-01T03:00:00.000+0000\tFailed: error writing data for collection `a.b` to disk",
             "Killed",
+            "CommandError: Unable to serialize database",
+            "django.db.utils.OperationalError: no such table: orders",
+            "java.io.IOException: Broken pipe",
             "pg_dump: terminated by user",
             "ERR",
             "sh: can't create /backup/db.sql: Permission denied",
@@ -351,6 +365,7 @@ mod tests {
             "pg_restore: creating TABLE \"public.error\"\npg_dump: dumping contents of public.last_error: 3 rows",
             "mysqldump: [Warning] Using a password on the command line interface can be insecure.",
             "1+0 records in",
+            "lastError: none",
             "could not change directory to \"/root\": Permission denied",
             "bash: /srv/.bash_profile: Permission denied",
             "bash: warning: setlocale: LC_ALL: cannot change locale (en_US.UTF-8): No such file or directory",
