@@ -9,7 +9,11 @@ const DEFAULT_DIR: &str = "/data";
 
 /// Returns the directory that a Redis with this spec has in its container.
 pub fn dir(spec: &ServiceSpec) -> &Path {
-    Path::new(option(spec, "--dir").unwrap_or(DEFAULT_DIR))
+    let workdir = Path::new(&spec.container.workdir);
+    // A mount at the usual directory suggests a config file that names it.
+    let is_usual_mounted = spec.mounts.iter().any(|mount| Path::new(DEFAULT_DIR).starts_with(&mount.target));
+    let is_in_workdir = workdir.is_absolute() && (workdir.starts_with(DEFAULT_DIR) || !is_usual_mounted);
+    option(spec, "--dir").map_or(if is_in_workdir { workdir } else { Path::new(DEFAULT_DIR) }, Path::new)
 }
 
 /// Whether the command turns on the append-only file, which Redis then reads in place of its dump.

@@ -99,6 +99,17 @@ mod tests {
     }
 
     #[test]
+    fn redis_has_its_files_in_the_working_directory() {
+        let mounts = vec![Mount { target: "/redis".into(), ..Mount::default() }];
+        let [old, new] = ["redis-server", "redis-server --appendonly yes"].map(|script| {
+            let mut spec = ServiceSpec { args: vec![script.into()], mounts: mounts.clone(), ..ServiceSpec::default() };
+            spec.container.workdir = "/redis".into();
+            spec
+        });
+        assert_eq!(change(&mounts[0], &old, &new).map(|(setting, _)| setting), Some(Setting::RedisLog));
+    }
+
+    #[test]
     fn only_another_directory_is_a_change() {
         let mount = Mount { target: HOME.into(), ..Mount::default() };
         let spec = |dir: Option<&str>| ServiceSpec {

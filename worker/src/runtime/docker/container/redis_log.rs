@@ -18,7 +18,10 @@ pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequ
     if !request.is_held || request.is_for_transfer() {
         return Ok(());
     }
-    let Some(source) = source_if(runtime, request, has_server_without_log).await? else { return Ok(()) };
+    // A config file may name any directory. The running server shows which one it has.
+    let writable = request.spec.mounts.iter().filter(|mount| !mount.read_only).map(|mount| (mount, Path::new("")));
+    let places = redis::only_mount(&request.spec).into_iter().chain(writable).collect();
+    let Some(source) = source_if(runtime, request, places, has_server_without_log).await? else { return Ok(()) };
     let problem = format!(
         "the running Redis writes no append-only file in {source}, so one with `--appendonly yes` would lack its keys; {MANUAL}"
     );
@@ -28,7 +31,8 @@ pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequ
 /// Runs just before the start, since the task before this one writes its dump as it stops.
 pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
     let lacks_log = |dir: &Path| has_only_dump(dir) && !may_hide_log(dir);
-    let Some(source) = source_if(runtime, request, lacks_log).await? else { return Ok(()) };
+    let places = Vec::from_iter(redis::only_mount(&request.spec));
+    let Some(source) = source_if(runtime, request, places, lacks_log).await? else { return Ok(()) };
     let problem = format!(
         "with `--appendonly yes`, Redis would ignore its dump in {source}, and overwrite it; start it without that option, and then \
          {MANUAL}"
@@ -36,21 +40,28 @@ pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest)
     Err(Error::failed(FailureReason::StartFailed, problem))
 }
 
-/// Returns the volume or path in which the task would look for an append-only file, if its directory meets the condition.
+/// Returns the volume or path in which the task would look for an append-only file, if one of these parts of mounts meets the condition.
 async fn source_if(
     runtime: &DockerRuntime,
     request: &StartRequest,
+    places: Vec<(&Mount, &Path)>,
     condition: fn(&Path) -> bool,
 ) -> Result<Option<String>, Error> {
     let spec = &request.spec;
     if !redis::has_log(spec) || redis::renames_log(spec) {
         return Ok(None);
     }
-    let Some((mount, part)) = redis::only_mount(spec) else { return Ok(None) };
-    let Some(root) = directory_of(runtime, request, mount).await? else { return Ok(None) };
-    let dir = root.join(&mount.subpath).join(part);
-    let is_met = tokio::task::spawn_blocking(move || condition(&dir)).await;
-    Ok(is_met.map_err(|panic| Error::agent(panic.to_string()))?.then(|| request.source_of(mount)))
+    for (mount, part) in places {
+        let Some(root) = directory_of(runtime, request, mount).await? else { continue };
+        let dir = root.join(&mount.subpath).join(part);
+        if tokio::task::spawn_blocking(move || condition(&dir))
+            .await
+            .map_err(|panic| Error::agent(panic.to_string()))?
+        {
+            return Ok(Some(request.source_of(mount)));
+        }
+    }
+    Ok(None)
 }
 
 /// `None` for a mount without a directory on this node.
