@@ -1,8 +1,9 @@
 //! Tells what the stop of a task has cost: the chance to save its data, or work that now runs twice.
 
+use super::commands::writes;
 use super::groups::slots_mounting;
 use crate::model::transfer::{Transfer, TransferPhase};
-use crate::model::{Cause, ServiceSpec, Task};
+use crate::model::{Cause, RestartCondition, ServiceSpec, Task};
 use crate::state::State;
 
 /// The exit codes of a container after SIGKILL and SIGTERM.
@@ -25,22 +26,40 @@ pub(super) fn problem(spec: &ServiceSpec, exit_code: i32, copy: &str) -> Option<
     }
 }
 
-/// Names a service outside of a stack that may be meant to run once. No transfer waits for it, since servers have such specs, too.
-pub(super) fn repeated_work(state: &State, row: &Transfer) -> Option<String> {
+/// Names a service that may be meant to run once. No transfer waits for it, since servers have such specs, too.
+/// In a stack, a task that was `max_age_ms` old counts as a server.
+pub(super) fn repeated_work(state: &State, row: &Transfer, max_age_ms: u64) -> Option<String> {
     if !row.work.stops_tasks() || !matches!(row.phase, TransferPhase::Copying | TransferPhase::Finishing) {
         return None;
     }
     // The successor of an earlier transfer has been named by that one.
     let was_interrupted = |task: &Task| task.stop_cause == Some(Cause::Transfer) && task.cause != Cause::Transfer;
-    slots_mounting(state, &row.volumes).into_iter().find_map(|(task, spec)| {
+    let slots = slots_mounting(state, &row.volumes);
+    slots.iter().find_map(|(task, spec)| {
         let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
-        (spec.stack().is_none() && spec.runs_once() && was_interrupted(ended)).then(|| {
+        let (may_run_once, remedy) = if spec.stack().is_none() {
+            (spec.runs_once(), "make it a job")
+        } else {
+            let is_shared = slots.iter().any(|(other, _)| other.service != task.service);
+            let is_young = ended.created_at_ms.saturating_add(max_age_ms) > row.started_at_ms;
+            (is_shared && is_young && resembles_migration(row, ended, spec), "give it `restart: \"no\"`")
+        };
+        (may_run_once && was_interrupted(ended)).then(|| {
             format!(
-                "{} was stopped, and starts again from its beginning; if it must run only once, make it a job",
+                "{} was stopped, and starts again from its beginning; if it must run only once, {remedy}",
                 spec.name
             )
         })
     })
+}
+
+/// Whether a stop has broken off a writer with the policy of a Compose service without `restart`. Many servers lack that key, too.
+fn resembles_migration(row: &Transfer, ended: &Task, spec: &ServiceSpec) -> bool {
+    spec.restart.condition == RestartCondition::OnFailure
+        && spec.job.is_none()
+        && !spec.is_evidently_server()
+        && row.volumes.iter().any(|name| writes(spec, name))
+        && ended.exit_code != Some(0)
 }
 
 /// Whether a command is a shell with a script of several commands, which neither replaces the shell nor handles signals.

@@ -404,7 +404,7 @@ pub fn plan_report(state: &State, node: NodeId, report: &TransferReport) -> Opti
     if progress.output.is_empty() {
         progress.output.clone_from(&row.progress.output);
     }
-    let warnings = unclean_stop(state, row).into_iter().chain(stops::repeated_work(state, row));
+    let warnings = unclean_stop(state, row).into_iter().chain(stops::repeated_work(state, row, ONE_OFF_WAIT_MS));
     for warning in warnings.filter(|_| state.format() >= LIVES_FORMAT) {
         progress.warning = with_warning(&progress.warning, &warning);
     }

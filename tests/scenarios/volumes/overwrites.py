@@ -548,3 +548,14 @@ def test_a_backup_names_the_work_that_it_has_made_run_twice(cluster: Cluster, di
     create_database(cluster, "--restart", "no")
     expect(cluster.attempt(*backup(directory, "--stop")).stderr, "db was stopped, and starts again from its beginning")
     assert "starts again" not in cluster.attempt(*backup(directory, "--stop")).stderr
+
+
+def test_a_backup_names_the_import_of_a_stack_that_it_has_broken_off(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    server = service("data:/data", script="trap 'exit 0' TERM; while sleep 0.1; do :; done")
+    loader = service("data:/data", script="trap 'exit 1' TERM; while sleep 0.1; do :; done")
+    project.write({"app": server, "import": loader}, volumes={"data": {}})
+    project.apply()
+    warnings = cluster.attempt(*backup(directory, "--stop", volume="shop_data")).stderr
+    expect(warnings, "shop-import was stopped, and starts again from its beginning", 'give it `restart: "no"`')
+    assert "shop-app was stopped" not in warnings
