@@ -1,7 +1,9 @@
 //! The files that Redis keeps in its directory, and the processes that use them. Everything here blocks.
 
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 
@@ -9,18 +11,37 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
+fn dumps(dir: &Path) -> impl Iterator<Item = Metadata> + use<> {
+    let dumps = entries(dir).filter(|path| path.extension().is_some_and(|it| it == "rdb"));
+    dumps.filter_map(|path| path.symlink_metadata().ok())
+}
+
+/// Returns the parts of the append-only file. From version 7 on, they are in a directory of their own.
+fn logs(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let below = entries(dir).filter(|path| !path.is_symlink()).flat_map(|path| entries(&path));
+    entries(dir).chain(below).filter(|path| path.extension().is_some_and(|it| it == "aof" || it == "manifest"))
+}
+
 /// Returns the size of the largest dump.
 pub(crate) fn dump_bytes(dir: &Path) -> Option<u64> {
-    let dumps = entries(dir).filter(|path| path.extension().is_some_and(|it| it == "rdb"));
-    dumps.filter_map(|path| Some(path.symlink_metadata().ok()?.len())).max()
+    dumps(dir).map(|dump| dump.len()).max()
+}
+
+/// Returns the time of the newest dump.
+pub(crate) fn dump_time(dir: &Path) -> Option<SystemTime> {
+    dumps(dir).filter_map(|dump| dump.modified().ok()).max()
 }
 
 /// Whether there is a dump and no append-only file. A server with `appendonly yes` then starts empty.
 pub(crate) fn has_only_dump(dir: &Path) -> bool {
-    let is_log = |path: PathBuf| path.extension().is_some_and(|it| it == "aof" || it == "manifest");
-    // From version 7 on, the file is in a directory of its own.
-    let holds_log = |path: PathBuf| is_log(path.clone()) || (!path.is_symlink() && entries(&path).any(is_log));
-    dump_bytes(dir).is_some() && !entries(dir).any(holds_log)
+    dump_bytes(dir).is_some() && logs(dir).next().is_none()
+}
+
+/// Whether the append-only file has writes that no dump has. One with the size of the dump is taken for a copy of it.
+pub(crate) fn has_newer_log(dir: &Path) -> bool {
+    let (time, bytes) = (dump_time(dir), dump_bytes(dir));
+    let mut logs = logs(dir).filter_map(|path| path.symlink_metadata().ok());
+    logs.any(|log| log.modified().ok() > time && Some(log.len()) != bytes)
 }
 
 /// Whether an append-only file may be out of sight. An agent that is not root may be unable to read it, and a link leads elsewhere in

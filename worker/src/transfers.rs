@@ -26,8 +26,10 @@ mod mapped_owners;
 mod omissions;
 mod output;
 mod pauses;
+mod postgres_files;
 mod read_back;
 mod receive;
+mod redis_dumps;
 mod redis_files;
 mod redis_server;
 mod restic;
@@ -43,6 +45,7 @@ mod subpaths;
 mod substitutes;
 mod tar;
 mod task_processes;
+mod unsaved_keys;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import attempt, libraries_of, run
+from support.programs import attempt, expect, libraries_of, run
 from support.repeating import repeated
 from support.restic import PASSWORD, installed, seaweedfs
 from support.waiting import wait_until
@@ -182,3 +182,14 @@ def test_the_volume_of_a_destroyed_node_is_restored_from_s3(weed: str, cluster: 
         wait_until("the table has rows", lambda: int(query(cluster, "SELECT count(*) FROM rows")) > 1_000)
     with seaweedfs(weed, cluster.root / "s3") as (store, credentials):
         restore_from_s3(cluster, store, credentials)
+
+
+def test_files_with_the_database_in_another_directory_do_not_replace_a_running_one(cluster: Cluster, directory: Path) -> None:
+    query(cluster, "INSERT INTO rows VALUES (1, 1, 1, 'kept')")
+    cluster.goatctl("service", "scale", "db", 0)
+    run("cp", "-a", cluster.files("pg") / "pg", directory / "copy")
+    cluster.goatctl("service", "scale", "db", 1)
+    wait_until("the database answers", lambda: query(cluster, "SELECT 1"))
+    refusal = cluster.refusal("volume", "import", "pg", directory / "copy", "--force", "--monitor", "0")
+    expect(refusal, 'PostgreSQL runs in "/pg" of pg', 'their database in "/"')
+    assert query(cluster, "SELECT fill FROM rows").strip() == "kept"

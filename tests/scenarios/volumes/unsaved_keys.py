@@ -1,4 +1,4 @@
-"""Redis saves its keys as it stops, and reads them as it starts. A transfer is refused if either would fail."""
+"""Redis saves its keys as it stops, and reads them as it starts. A transfer is refused if either would fail, or else it warns."""
 
 import os
 import shutil
@@ -65,6 +65,16 @@ def start_redis(cluster: Cluster, arguments: str, prefix: str = "exec") -> None:
     cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
 
 
+def backup_command(directory: Path, method: str) -> list[str]:
+    return ["volume", "backup", "keys", method, "--store", str(directory / "store"), "--password-secret", "password", "--monitor", "0"]
+
+
+def warnings_of(cluster: Cluster, *words: str) -> str:
+    ended = cluster.attempt(*words)
+    assert ended.returncode == 0, ended.stderr
+    return ended.stderr
+
+
 def turn_on_log(cluster: Cluster) -> None:
     cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "yes")
     state = ["exec", "redis.1", "redis-cli", "info", "persistence"]
@@ -120,6 +130,58 @@ def test_a_redis_that_would_get_no_signal_is_not_stopped(cluster: Cluster, is_in
 def test_a_shell_with_a_trap_prevents_no_move(cluster: Cluster) -> None:
     start_redis(cluster, "--dir /data & wait; wait", prefix="trap 'kill $!' TERM;")
     cluster.goatctl(*MOVE)
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
+
+
+@pytest.mark.parametrize("cause", ["none", "no save points", "a trap that does not wait"])
+def test_a_stop_without_a_new_dump_gets_a_warning(cluster: Cluster, directory: Path, cause: str) -> None:
+    if cause == "a trap that does not wait":
+        start_redis(cluster, "--dir /data & wait", prefix="trap : TERM;")
+    else:
+        start_redis(cluster, "--dir /data" if cause == "none" else "--dir /data --save ''")
+    for command in (backup_command(directory, "--stop"), MOVE):
+        cluster.goatctl("exec", "redis.1", "redis-cli", "save")
+        cluster.goatctl("exec", "redis.1", "redis-cli", "set", "late", "key")
+        warnings = warnings_of(cluster, *command)
+        is_lost = cluster.goatctl("exec", "redis.1", "redis-cli", "get", "late").strip() != "key"
+        assert is_lost == (cause != "none")
+        assert ("has not saved as it stopped" in warnings) == is_lost, warnings
+
+
+def test_a_pause_warns_of_the_keys_in_memory(cluster: Cluster, directory: Path) -> None:
+    start_redis(cluster, "--dir /data")
+    expect(warnings_of(cluster, *backup_command(directory, "--pause")), "lacks all its keys; use --stop")
+    turn_on_log(cluster)
+    assert "Redis" not in warnings_of(cluster, *backup_command(directory, "--pause"))
+
+
+@pytest.mark.parametrize("has_dump", [False, True])
+def test_a_log_is_not_restored_unnoticed_for_a_server_that_reads_none(cluster: Cluster, directory: Path, has_dump: bool) -> None:
+    start_redis(cluster, "--dir /data")
+    if has_dump:
+        cluster.goatctl("exec", "redis.1", "redis-cli", "save")
+    turn_on_log(cluster)
+    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "shipped")
+    cluster.goatctl(*backup_command(directory, "--pause"))
+    cluster.goatctl("service", "restart", "redis", "--monitor", "0")
+    restore = ["volume", "restore", "keys", "--force", "--monitor", "0"]
+    if has_dump:
+        expect(warnings_of(cluster, *restore), "their append-only file is newer")
+    else:
+        expect(cluster.refusal(*restore), "an append-only file of Redis and no dump")
+    cluster.goatctl("service", "scale", "redis", "0")
+    cluster.goatctl(*restore)
+    cluster.goatctl("service", "update", "redis", "--force", "--", "sh", "-c", script("--dir /data --appendonly yes"))
+    cluster.goatctl("service", "scale", "redis", "1")
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "shipped"
+
+
+def test_an_update_turns_on_no_log_in_a_directory_that_the_command_does_not_name(cluster: Cluster) -> None:
+    cluster.goatctl(*[word.replace("keys:/data", "keys:/srv") for word in creation("", prefix="cd /srv; exec")])
+    shutil.chown(cluster.files("keys"), USER)
+    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
+    with_log = ["--", "sh", "-c", script("--appendonly yes", prefix="cd /srv; exec")]
+    expect(cluster.refusal("service", "update", "redis", "--monitor", "0", *with_log), "writes no append-only file in keys")
     assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
 
 

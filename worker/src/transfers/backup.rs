@@ -22,7 +22,7 @@ use super::restic::{BackupStatus, Restic};
 use super::spool::Spool;
 use super::{
     dump, file_leases, file_search, host_names, image_volumes, omissions, pauses, read_back, retention, stopped_tasks,
-    substitutes,
+    substitutes, unsaved_keys,
 };
 use crate::runtime::stores;
 
@@ -76,6 +76,7 @@ pub(super) async fn run(
                     stopped_tasks::check(job.machine, order, name).await?;
                 } else {
                     host_names::warn(job, name, &users).await;
+                    unsaved_keys::warn_of_pause(job, name, &users).await?;
                 }
                 warn_of_omissions(job, order, name).await;
                 image_volumes::warn_of_files_around(job, name, &users).await;
@@ -87,7 +88,7 @@ pub(super) async fn run(
             }
             Ok(())
         }
-        (TransferPhase::Copying, BackupMethod::Stop) => save_files(job, &restic, name, &tags().await?).await,
+        (TransferPhase::Copying, BackupMethod::Stop) => save_stopped(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Pause) => save_paused(job, &restic, name, &tags().await?).await,
         (TransferPhase::Copying, BackupMethod::Dump { .. }) => {
             save_dump(job, &restic, order, backup, name, tags().await?).await
@@ -125,6 +126,14 @@ async fn check_writers(job: &Job<'_>, name: &str, method: &BackupMethod) -> Resu
 fn command_checksum(settings: &BackupSettings) -> Option<u32> {
     let BackupMethod::Dump { command, service } = &settings.method else { return None };
     Some(goat_core::model::backup::checksum_of_command(command, service))
+}
+
+async fn save_stopped(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
+    job.machine.check_unwritten(name).await?;
+    if let Some(warning) = unsaved_keys::warning_of_stop(job.machine, name).await? {
+        job.warn(&warning);
+    }
+    save_files(job, restic, name, tags).await
 }
 
 async fn save_paused(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {

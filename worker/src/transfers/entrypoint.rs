@@ -1,5 +1,6 @@
 //! Waits for the entrypoint of the official images of PostgreSQL, MySQL, MariaDB and MongoDB. It runs init scripts in a temporary
 //! server, which may pass the health check. The scripts would overwrite a load, and a dump would have only a part of their work.
+//! After a stop, the next task would skip the rest of them.
 //!
 //! The shell ends by becoming the real server. Its script is recognized by content, since others of that name never end.
 
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::job::{Error, Job, blocking};
 use super::task_processes;
+use crate::runtime::VolumeUser;
 use crate::task::TaskMeta;
 
 const MAX_INIT_TIME: Duration = Duration::from_secs(600);
@@ -50,6 +52,20 @@ pub(super) async fn initialized_task(job: &Job<'_>, order: &TransferOrder) -> Re
     job.note(earlier_note);
     // A failed script ends the task.
     job.machine.command_task(order).await
+}
+
+/// Fails as long as one of these containers runs its init scripts.
+pub(super) async fn check_is_initialized(users: &[VolumeUser]) -> Result<(), Error> {
+    for user in users.iter().filter(|user| user.can_write) {
+        if task_processes::find(user.container_id.clone(), is_initializing).await?.is_some() {
+            return Err(Error::passing(format!(
+                "docker-entrypoint.sh still initializes the database in {}, and a stop would cut its scripts off for good; wait for \
+                 their end",
+                user.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the shell's directory in `/proc`.

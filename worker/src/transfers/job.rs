@@ -20,6 +20,7 @@ use tracing::{debug, warn};
 use super::commands::{KillQueue, MarkedCommand, TransferCommand, mark_prefix};
 pub(super) use super::error::Error;
 use super::output::KILLED;
+use super::redis_dumps::DumpsBeforeStop;
 use super::restic::process::Abandoned;
 use crate::persistence::identity::Identity;
 use crate::runtime::{LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
@@ -52,6 +53,7 @@ pub(super) struct Machine {
     pub abandoned_commands: KillQueue,
     /// The output of `restic version` when a store was last opened.
     pub restic_version: Mutex<Option<String>>,
+    pub redis_dumps: DumpsBeforeStop,
 }
 
 impl Machine {
@@ -70,6 +72,7 @@ impl Machine {
             abandoned,
             abandoned_commands,
             restic_version: Mutex::default(),
+            redis_dumps: DumpsBeforeStop::default(),
         })
     }
 

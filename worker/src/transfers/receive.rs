@@ -149,7 +149,7 @@ impl VolumeReceiver {
             volume: name.into(),
             is_final: writers == Writers::Stopped,
         };
-        let (entries, labels) = scan(client, selection.clone()).await?;
+        let (entries, labels) = scan(job, client, selection.clone()).await?;
         let dir = Staged::open(job, at).await?.dir;
         let known = self.receivers.remove(&at);
         let (to_sender, ranges) = oneshot::channel();
@@ -225,6 +225,7 @@ fn write_parts(
 }
 
 async fn scan(
+    job: &Job<'_>,
     client: &mut Client,
     selection: VolumeSelection,
 ) -> Result<(Vec<TreeEntry>, HashMap<String, String>), Error> {
@@ -232,6 +233,9 @@ async fn scan(
     let mut entries = Vec::new();
     let mut labels = HashMap::new();
     while let Some(message) = within(messages.message()).await? {
+        if !message.warning.is_empty() {
+            job.warn(&message.warning);
+        }
         entries.extend(message.entries);
         labels.extend(message.labels);
         if entries.len() + labels.len() > MAX_ENTRIES {

@@ -5,9 +5,9 @@ use std::path::Path;
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 
-use super::job::{Error, Machine, blocking, mebibytes};
+use super::job::{Error, Job, Machine, blocking, mebibytes};
 use super::redis_server::Server;
-use crate::redis_directory::{dump_bytes, has_only_dump};
+use crate::redis_directory::{dump_bytes, has_newer_log, has_only_dump};
 
 /// Fails if a server would look for an append-only file, and the files in `staged` have only a dump.
 pub(super) async fn check_are_read(
@@ -32,6 +32,30 @@ pub(super) async fn check_are_read(
         )))
     })
     .await
+}
+
+/// Fails if a running server reads only a dump, and the files in `staged` have none next to their append-only file. Warns of an older one.
+pub(super) async fn check_log_is_read(job: &Job<'_>, name: &str, staged: &Path) -> Result<(), Error> {
+    let users = job.machine.volumes().users_of(name).await?;
+    let (volume, staged) = (name.to_owned(), staged.to_owned());
+    let has_dump = blocking(move || {
+        let servers = Server::all_in(&users)?;
+        let mut dirs = servers.iter().filter(|it| !it.has_log).filter_map(|it| Some(staged.join(it.part_of(&volume)?)));
+        Ok(dirs.find(|dir| has_newer_log(dir)).map(|dir| dump_bytes(&dir).is_some()))
+    });
+    let remedy = "scale its service to 0, repeat this command, and add `--appendonly yes`";
+    match has_dump.await? {
+        None => {}
+        Some(true) => job.warn(&format!(
+            "Redis reads only the dump in the new files of {name}, and their append-only file is newer; to get its writes, {remedy}"
+        )),
+        Some(false) => {
+            return Err(Error::permanent(format!(
+                "the new files of {name} have an append-only file of Redis and no dump, so its server would start empty; {remedy}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the disk of `staged` cannot take a second dump. Redis writes that before it deletes the first.

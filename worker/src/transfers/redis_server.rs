@@ -27,7 +27,7 @@ const INITS: [&str; 5] = ["docker-init", "tini", "tini-static", "dumb-init", "ca
 pub(super) struct Server<'a> {
     /// Its directory in `/proc`.
     process: PathBuf,
-    container: &'a VolumeUser,
+    pub container: &'a VolumeUser,
     /// Whether it has an append-only file. The next server reads that in place of the dump.
     pub has_log: bool,
 }

@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
 use super::job::{Error, Machine, Orders};
-use super::{image_volumes, stopped_tasks, substitutes};
+use super::{image_volumes, stopped_tasks, substitutes, unsaved_keys};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;
@@ -143,6 +143,12 @@ impl Source {
         }
     }
 
+    /// Empty unless the stop of the tasks has cost data.
+    async fn warning_of_stop(&self, selection: &VolumeSelection) -> Result<String, Status> {
+        let Some(machine) = self.machine.get().filter(|_| selection.is_final) else { return Ok(String::new()) };
+        Ok(unsaved_keys::warning_of_stop(machine, &selection.volume).await.map_err(status)?.unwrap_or_default())
+    }
+
     /// Returns the messages that `work` adds in a thread of its own, the first one beginning as `first`.
     fn in_thread<M: Default + Send + 'static>(
         &self,
@@ -168,7 +174,8 @@ impl Source {
         self.pin(request.get_ref()).await;
         self.mark_as_sent(request.get_ref()).await;
         let writers = if request.get_ref().is_final { Writers::Stopped } else { Writers::Running };
-        self.in_thread(TreeEntries { entries: Vec::new(), labels }, move |batches| {
+        let warning = self.warning_of_stop(request.get_ref()).await?;
+        self.in_thread(TreeEntries { entries: Vec::new(), labels, warning }, move |batches| {
             scan(&tree, writers, |entry| batches.add(entry.encoded_len(), |message| message.entries.push(entry)))
         })
     }

@@ -5,19 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job, Machine};
-use super::{host_names, image_volumes, omissions, redis_server};
+use super::{entrypoint, host_names, image_volumes, omissions, redis_server, unsaved_keys};
 use crate::runtime::VolumeUser;
 
-/// Fails if the stop for a move or a backup would lose data.
+/// Fails if the stop for a move or a backup would lose data. Records the dumps of Redis that the stop should replace.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
     let own = (name.to_owned(), machine.volumes().users_of(name).await?);
+    let mut dumps = Vec::new();
     for (volume, users) in [own].into_iter().chain(other_volumes(machine, order, name).await?) {
         let checked = async {
             image_volumes::check_is_not_bypassed(machine, &volume, &users).await?;
             check_survives_container(machine, &volume, &users).await
         };
         checked.await.map_err(|error| with_reason(error, name, &volume))?;
+        dumps.extend(unsaved_keys::dumps_in(machine, &volume, &users).await?);
     }
+    machine.redis_dumps.set(name, dumps);
     Ok(())
 }
 
@@ -36,6 +39,7 @@ pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrde
 
 /// Fails if the data of a volume depends on the name, the files or the memory of a present container.
 async fn check_survives_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    entrypoint::check_is_initialized(users).await?;
     host_names::check(machine, name, users).await?;
     redis_server::check_can_save(name, users).await?;
     omissions::check_links(machine, name, users).await

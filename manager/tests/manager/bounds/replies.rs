@@ -176,7 +176,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
         ],
     ),
     ("TransferOrders", &["orders"]),
-    ("TreeEntries", &["entries", "labels"]),
+    ("TreeEntries", &["entries", "labels", "warning"]),
     ("TreeEntry", &["attributes", "link_target", "path", "same_as"]),
     ("Volume", &["name", "node_id", "node", "node_state", "services", "life"]),
     ("VolumeBackups", &["error", "last_output", "last_snapshot", "life", "volume"]),

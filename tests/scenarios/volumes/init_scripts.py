@@ -1,0 +1,51 @@
+"""The official images of databases run their init scripts only once. A transfer stops no task in the middle of them."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import WORKERS, Cluster, docker_cluster
+from support.programs import libraries_of
+from support.restic import PASSWORD
+from support.waiting import wait_until
+
+pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
+
+# It has the marks by which the agent knows the official script.
+ENTRYPOINT = """#!/usr/bin/bash
+docker_temp_server_start() { touch /data/begun; }
+if [ ! -e /data/begun ]; then
+    docker_temp_server_start
+    until [ -e /data/may-end ]; do sleep 0.1; done
+    touch /data/rows
+fi
+exec "$@"
+"""
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with docker_cluster(programs) as cluster:
+        cluster.goatctl("secret", "create", "password", "-", stdin=PASSWORD)
+        script = cluster.root / "docker-entrypoint.sh"
+        script.write_text(ENTRYPOINT)
+        script.chmod(0o755)
+        shell = [Path("/usr/bin/bash")]
+        cluster.add_image("db:1", [*shell, *libraries_of(shell), script])
+        yield cluster
+
+
+@pytest.mark.parametrize("kind", ["move", "backup"])
+def test_a_transfer_waits_for_the_init_scripts(shared_cluster: Cluster, directory: Path, kind: str) -> None:
+    cluster = shared_cluster.reset()
+    options = ["--monitor", "0", "--no-resolve-image", "--pull", "never", "--stop-grace", "0s", "--mount", "data:/data"]
+    cluster.goatctl("service", "create", "--name", "db", *options, "db:1", "--", cluster.root / "docker-entrypoint.sh", "sleep", "600")
+    wait_until("the scripts run", (cluster.files("data") / "begun").exists)
+    target = next(worker for worker in WORKERS if worker != cluster.node_of("data"))
+    how = ["--to", target] if kind == "move" else ["--stop", "--store", str(directory / "store"), "--password-secret", "password"]
+    log = directory / "transfer.log"
+    with cluster.in_background("volume", kind, "data", *how, "--monitor", "0", log=log) as transfer:
+        wait_until("the transfer waits or has ended", lambda: "still initializes" in log.read_text() or transfer.poll() is not None)
+        (cluster.files("data") / "may-end").touch()
+        assert transfer.wait(120) == 0, log.read_text()
+    assert (cluster.files("data") / "rows").exists()

@@ -1,0 +1,51 @@
+//! Tells the user of keys that a Redis without an append-only file has kept out of a backup or a move.
+//!
+//! No check can tell in advance whether a stop will reach the server, or whether that is set to save. Its dump shows it afterwards.
+
+use super::job::{Error, Job, Machine, blocking};
+use super::redis_dumps::Dump;
+use super::redis_server::Server;
+use crate::redis_directory::dump_time;
+use crate::runtime::VolumeUser;
+
+/// Returns the dumps of the servers without an append-only file that these containers run in a volume.
+pub(super) async fn dumps_in(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Vec<Dump>, Error> {
+    let Some(root) = machine.files_of(name).await? else { return Ok(Vec::new()) };
+    let name = name.to_owned();
+    let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
+    blocking(move || {
+        let servers = Server::all_in(&writers)?.into_iter().filter(|server| !server.has_log);
+        let dumps = servers.filter_map(|server| {
+            let dir = root.join(server.part_of(&name)?);
+            Some(Dump { container: server.container.name.clone(), saved_at: dump_time(&dir), dir })
+        });
+        Ok(dumps.collect())
+    })
+    .await
+}
+
+/// Warns that a pause leaves the newest keys in memory.
+pub(super) async fn warn_of_pause(job: &Job<'_>, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    for dump in dumps_in(job.machine, name, users).await? {
+        job.warn(&format!(
+            "Redis in {} has no append-only file, so a backup with --pause lacks {}; use --stop",
+            dump.container,
+            dump.missing_keys()
+        ));
+    }
+    Ok(())
+}
+
+/// Once the tasks have stopped, returns a warning if a server has written no new dump.
+pub(super) async fn warning_of_stop(machine: &Machine, name: &str) -> Result<Option<String>, Error> {
+    let dumps = machine.redis_dumps.get(name);
+    let old = blocking(move || Ok(dumps.into_iter().find(|dump| dump_time(&dump.dir) == dump.saved_at))).await?;
+    Ok(old.map(|dump| {
+        format!(
+            "Redis in {} has not saved as it stopped, and has lost {}; unless it is only a cache, give it save points, start it \
+             with `exec`, and allow it the time to save, or see \"Turn on the append-only file\" in docs/backups.md",
+            dump.container,
+            dump.missing_keys()
+        )
+    }))
+}
