@@ -55,6 +55,9 @@ pub async fn rm(
             if volume.is_diverged && !forget {
                 confirm_loss(volume, force)?;
             }
+            if !volume.is_spare && !volume.services.is_empty() && spares.is_empty() {
+                unrecorded::warn_of_substitutes(&context.client, volume).await?;
+            }
             remove(context, volume, forget, &spares).await
         }
         several => {

@@ -181,6 +181,17 @@ def test_the_dump_of_a_lost_node_is_not_loaded_over_the_data_of_another(cluster:
     wait_until("w1 reports its copy", lambda: "w1" in [row["node"] for row in cluster.read("volume", "ls")])
 
 
+def test_giving_up_a_lost_volume_names_a_copy_that_the_cluster_does_not_know(cluster: Cluster) -> None:
+    create_database(cluster, "rows")
+    home = cluster.node_of("data")
+    other = next(worker for worker in WORKERS if worker != home)
+    cluster.docker(other, "/volumes/create", "--json", '{"Name": "data"}')
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("the task waits for its volume", lambda: "without the volume data" in cluster.goatctl("status"))
+    ended = cluster.attempt("volume", "rm", "data", "--forget")
+    expect(ended.stdout + ended.stderr, f"forgotten on {home}", f"{other} has a Docker volume data, which the cluster has not recorded")
+
+
 def test_one_command_loads_a_dump_after_the_loss_of_its_node(cluster: Cluster, directory: Path) -> None:
     create_database(cluster, "rows")
     back_up(cluster, *DUMP, "--load", LOAD, *store_flags(directory))

@@ -62,6 +62,21 @@ pub(super) fn warn_of_passed_over(name: &str, nodes: &[String], target: &str) {
     }
 }
 
+/// Names the copies with which a task may start, in place of an empty volume, once the only recorded one is given up.
+pub(super) async fn warn_of_substitutes(client: &Client, given_up: &Volume) -> Result<(), Failure> {
+    let name = &given_up.name;
+    let recorded = client.list_volumes().await?;
+    let is_recorded = |node: &Node| recorded.iter().any(|it| it.name == *name && it.node_id == node.id);
+    for found in locate(client, &[name].into()).await?.into_iter().filter(|it| !is_recorded(&it.node)) {
+        print_stderr(&format!(
+            "warning: {} has a Docker volume {name}, which the cluster has not recorded; a task that starts there gets its data, \
+             which may be older than the last backup",
+            found.node.name
+        ));
+    }
+    Ok(())
+}
+
 /// Warns of the copies that another cluster has left on a new node, while tasks use a volume of that name elsewhere.
 pub async fn warn_of_other_copies(client: &Client, node: &Node) -> Result<(), Failure> {
     let recorded = client.list_volumes().await?;
