@@ -244,7 +244,7 @@ impl Catalogue {
         let newest = self.0.last().filter(|_| wanted.id.is_empty())?;
         if newest.id != chosen.id {
             return Some(format!(
-                "the store has a newer backup of another cluster, life or method, which only `--backup {:.8}` restores",
+                "the store has a newer backup of another cluster, life or method, which `--backup {:.8}` restores",
                 newest.id
             ));
         }

@@ -25,6 +25,7 @@ use crate::exit::{Failure, print_stderr};
 
 /// The number of managers that a cluster gets by default.
 const MANAGERS: usize = 3;
+const WITH_ITS_CONTEXT: &str = "run `goatctl machine rm` with that cluster's context";
 const WITHOUT_MANAGERS: &str = "if that has no manager left, see \"All managers are lost\" in docs/operations.md";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -45,7 +46,7 @@ pub(super) async fn init(
             .with_hint(format!("choose another --name, or run `goatctl context rm {name}`"))
     };
     if !remote.has("first") && (remote.has("manager") || remote.has("worker")) {
-        let hint = format!("run `goatctl machine rm` with that cluster's context; {WITHOUT_MANAGERS}");
+        let hint = format!("{WITH_ITS_CONTEXT}; {WITHOUT_MANAGERS}");
         return Err(remote.failure("it is a member of a cluster", hint));
     }
     if contexts.contexts.contains_key(name) && !remote.has("manager") {
@@ -147,6 +148,10 @@ async fn check_membership(client: &Client, machine: &NewMachine, members: &Membe
     let remote = &machine.remote;
     let name = &machine.name;
     let is_foreign_worker = remote.has("worker") && remote.fact("cluster") != client.get_status().await?.cluster_id;
+    // `machine rm` with this context would refuse it.
+    if is_foreign_worker && !remote.fact("cluster").is_empty() && members.manager_on(remote).is_none() {
+        return Err(remote.failure("it belongs to another cluster", format!("{WITH_ITS_CONTEXT}; {WITHOUT_MANAGERS}")));
+    }
     if is_foreign_worker || (remote.has("manager") && members.manager_on(remote).is_none()) {
         let hint = format!(
             "run `goatctl machine rm {}`, and repeat this command; if it is of another cluster, remove it with that cluster's context; \

@@ -53,7 +53,8 @@ pub fn update_result(service: &v1::Service, change: Change) -> Option<PollResult
         }
         Some(UpdateState::Completed) if is_rolled_back => {
             let restored = revision.restores.unwrap_or_default();
-            let message = format!("{name} was rolled back to revision {restored}: {}", revision.message);
+            let separator = if revision.message.is_empty() { "" } else { ": " };
+            let message = format!("{name} was rolled back to revision {restored}{separator}{}", revision.message);
             let hint = format!("`goatctl service history {name}` lists all revisions");
             Some(PollResult::Failed(Failure::new(Exit::TasksFail, message).with_hint(hint)))
         }

@@ -353,7 +353,7 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
             let request = MoveVolumesRequest { volumes: Vec::from_iter(next), all: true, ..Default::default() };
             start_move(context, request).await
         };
-        let hint = format!("{node} was not drained; repeat the command to continue");
+        let hint = format!("{node} was not drained; once the cause is gone, repeat the command to continue");
         let options = format!("{hint}; for a move with other options, first run `goatctl volume move NAME`");
         let started = start.await.map_err(|failure| failure.with_hint(options))?;
         let (outcome, transfer) = follow(context, started, flags).await.map_err(|failure| failure.with_hint(&hint))?;

@@ -112,7 +112,7 @@ fn check_has_no_earlier_copy(lost: &Volume, volumes: &[Volume]) -> Result<(), Fa
             )
         } else {
             format!(
-                "that copy may have data that the dump lacks: {give_up} starts the tasks with it; \
+                "that copy may be older or newer than the dump, so look at it first: {give_up} starts the tasks with it; \
                  or save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`, and delete it with {removal}"
             )
         };

@@ -40,8 +40,8 @@ pub(super) async fn check_fits(client: &Client, lost: &Volume, servers: &[&Servi
     let Volume { name, node, .. } = lost;
     Err(Failure::failed(format!("no task of {} would start and load the dump, since {}", first.service, first.reason))
         .with_hint(format!(
-            "make room or add a node, and repeat this command; to give up the volume all the same, run \
-         `goatctl volume rm {name} --node {node} --forget`"
+            "make room, or provide a node that meets the constraints of the release that it last ran, and repeat this command; to give \
+             up the volume all the same, run `goatctl volume rm {name} --node {node} --forget`"
         )))
 }
 
