@@ -186,10 +186,16 @@ def test_giving_up_a_lost_volume_names_a_copy_that_the_cluster_does_not_know(clu
     home = cluster.node_of("data")
     other = next(worker for worker in WORKERS if worker != home)
     cluster.docker(other, "/volumes/create", "--json", '{"Name": "data"}')
+    # No task takes that copy, so it stays unknown, and this test must delete it.
+    cluster.goatctl("node", "pause", other)
     cluster.testcluster("kill", home, "--with-tasks")
     wait_until("the task waits for its volume", lambda: "without the volume data" in cluster.goatctl("status"))
     ended = cluster.attempt("volume", "rm", "data", "--forget")
+    cluster.docker(other, "/volumes/data", "--request", "DELETE")
     expect(ended.stdout + ended.stderr, f"forgotten on {home}", f"{other} has a Docker volume data, which the cluster has not recorded")
+    wait_until("the task starts empty", lambda: cluster.running("db"))
+    cluster.repair()
+    wait_until("the node reports its copy", lambda: home in [row["node"] for row in cluster.read("volume", "ls")])
 
 
 def test_one_command_loads_a_dump_after_the_loss_of_its_node(cluster: Cluster, directory: Path) -> None:
