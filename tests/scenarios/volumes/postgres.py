@@ -184,7 +184,7 @@ def test_the_volume_of_a_destroyed_node_is_restored_from_s3(weed: str, cluster: 
         restore_from_s3(cluster, store, credentials)
 
 
-def test_files_with_the_database_in_another_directory_do_not_replace_a_running_one(cluster: Cluster, directory: Path) -> None:
+def test_a_database_of_another_directory_or_version_does_not_replace_a_running_one(cluster: Cluster, directory: Path) -> None:
     query(cluster, "INSERT INTO rows VALUES (1, 1, 1, 'kept')")
     cluster.goatctl("service", "scale", "db", 0)
     run("cp", "-a", cluster.files("pg") / "pg", directory / "copy")
@@ -192,4 +192,8 @@ def test_files_with_the_database_in_another_directory_do_not_replace_a_running_o
     wait_until("the database answers", lambda: query(cluster, "SELECT 1"))
     refusal = cluster.refusal("volume", "import", "pg", directory / "copy", "--force", "--monitor", "0")
     expect(refusal, 'PostgreSQL runs in "/pg" of pg', 'their database in "/"')
+    (directory / "copy/PG_VERSION").write_text("9.6\n")
+    (directory / "volume").mkdir()
+    (directory / "copy").rename(directory / "volume/pg")
+    expect(cluster.refusal("volume", "import", "pg", directory / "volume", "--force", "--monitor", "0"), "are of version 9.6")
     assert query(cluster, "SELECT fill FROM rows").strip() == "kept"

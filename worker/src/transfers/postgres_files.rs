@@ -1,4 +1,5 @@
 //! Refuses new files of a volume that have their PostgreSQL in another directory than the running server. That would start empty.
+//! With files of another major version, it would not start.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use super::job::{Error, Machine, blocking};
 const MAX_DEPTH: usize = 3;
 /// Limits the search in a volume with many directories of another kind.
 const MAX_DIRS: usize = 10_000;
+const MAX_VERSION_BYTES: u64 = 16;
 
 /// Returns the data directories, as parts of `root`. Links are not followed. Blocks.
 fn data_dirs(root: &Path) -> BTreeSet<PathBuf> {
@@ -26,6 +28,11 @@ fn data_dirs(root: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
+/// Like [`data_dirs`], with only those in which a server runs.
+fn used_dirs(root: &Path) -> BTreeSet<PathBuf> {
+    data_dirs(root).into_iter().filter(|part| root.join(part).join("postmaster.pid").exists()).collect()
+}
+
 fn subdirectories(root: &Path, part: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = root.join(part).read_dir().into_iter().flatten().flatten();
     entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).map(move |it| part.join(it.file_name()))
@@ -37,12 +44,24 @@ fn find_mismatch(present: &Path, staged: &Path) -> Option<(PathBuf, PathBuf)> {
     if new.is_empty() {
         return None;
     }
-    let mut used = data_dirs(present);
-    used.retain(|part| present.join(part).join("postmaster.pid").exists());
+    let used = used_dirs(present);
     Some((used.difference(&new).next()?.clone(), new.difference(&used).next()?.clone()))
 }
 
-/// Fails if a running server would not find the database that the files in `staged` have.
+/// Returns the major version of a running server, and another one that `staged` has in its directory. Blocks.
+fn find_other_version(present: &Path, staged: &Path) -> Option<(String, String)> {
+    let version_in = |dir: PathBuf| {
+        let file = dir.join("PG_VERSION");
+        file.symlink_metadata().ok().filter(|it| it.is_file() && it.len() <= MAX_VERSION_BYTES)?;
+        let text = std::fs::read_to_string(file).ok()?.trim().to_owned();
+        text.parse::<f32>().is_ok().then_some(text)
+    };
+    let used = used_dirs(present);
+    let mut versions = used.iter().filter_map(|part| version_in(present.join(part)).zip(version_in(staged.join(part))));
+    versions.find(|(running, new)| running != new)
+}
+
+/// Fails if a running server would not find the database that the files in `staged` have, or could not open it.
 pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
     let Some(present) = machine.files_of(name).await? else { return Ok(()) };
     // A server that was killed has left its `postmaster.pid`.
@@ -50,11 +69,19 @@ pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path)
         return Ok(());
     }
     let staged = staged.to_owned();
-    let Some((used, new)) = blocking(move || Ok(find_mismatch(&present, &staged))).await? else { return Ok(()) };
+    let find = move || Ok((find_other_version(&present, &staged), find_mismatch(&present, &staged)));
+    let (versions, places) = blocking(find).await?;
+    if let Some((running, new)) = versions {
+        return Err(Error::permanent(format!(
+            "PostgreSQL {running} runs in {name}, and could not open the new files, which are of version {new}; scale its service to \
+             0, repeat this command, and give the service the image of that version"
+        )));
+    }
+    let Some((used, new)) = places else { return Ok(()) };
     let [used, new] = [used, new].map(|part| Path::new("/").join(part));
     Err(Error::permanent(format!(
         "PostgreSQL runs in {used:?} of {name}, and the new files have their database in {new:?}, so it would start empty; scale its \
-         service to 0, repeat this command, and give the service the PGDATA and the image of those files"
+         service to 0, repeat this command, and give the service the PGDATA and the image of those files with --force"
     )))
 }
 
