@@ -1,5 +1,6 @@
 //! The files that Redis keeps in its directory, and the processes that use them. Everything here blocks.
 
+use std::ffi::OsString;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -11,9 +12,22 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
+/// Whether Redis has not completed this dump. Until then, it has the id of the process in its name.
+fn is_unfinished(dump: &Path) -> bool {
+    let id = dump.file_stem().and_then(|stem| stem.to_str()?.strip_prefix("temp-"));
+    id.is_some_and(|id| id.parse::<u32>().is_ok())
+}
+
+fn dump_paths(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    entries(dir).filter(|path| path.extension().is_some_and(|it| it == "rdb") && !is_unfinished(path))
+}
+
 fn dumps(dir: &Path) -> impl Iterator<Item = Metadata> + use<> {
-    let dumps = entries(dir).filter(|path| path.extension().is_some_and(|it| it == "rdb"));
-    dumps.filter_map(|path| path.symlink_metadata().ok())
+    dump_paths(dir).filter_map(|path| path.symlink_metadata().ok())
+}
+
+pub(crate) fn dump_names(dir: &Path) -> Vec<OsString> {
+    dump_paths(dir).filter_map(|path| Some(path.file_name()?.to_owned())).collect()
 }
 
 /// Returns the parts of the append-only file. From version 7 on, they are in a directory of their own.
@@ -70,6 +84,15 @@ pub(crate) fn has_server_without_log(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dump_that_was_broken_off_is_none() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("temp-7.rdb"), "half").expect("written");
+        assert_eq!(dump_time(dir.path()), None);
+        std::fs::write(dir.path().join("temp-sensors.rdb"), "keys").expect("written");
+        assert!(dump_time(dir.path()).is_some());
+    }
 
     #[test]
     fn a_log_may_be_behind_a_link_but_not_in_an_empty_directory() {

@@ -148,6 +148,26 @@ def test_a_stop_without_a_new_dump_gets_a_warning(cluster: Cluster, directory: P
         assert ("has not saved as it stopped" in warnings) == is_lost, warnings
 
 
+def test_an_import_into_another_volume_warns_of_the_keys_that_its_stop_has_cost(cluster: Cluster, directory: Path) -> None:
+    start_redis(cluster, "--dir /data --save ''")
+    cluster.goatctl("service", "update", "redis", "--monitor", "0", "--mount", "keys:/data", "--mount", "settings:/settings")
+    (directory / "redis.conf").write_text("# new")
+    expect(warnings_of(cluster, "volume", "import", "settings", str(directory), "--force", "--monitor", "0"), "has not saved as it stopped")
+
+
+@pytest.mark.parametrize("path", ["backup.rdb", "data/dump.rdb"])
+def test_a_dump_that_the_server_would_not_find_is_not_imported(cluster: Cluster, directory: Path, path: str) -> None:
+    start_redis(cluster, "--dir /data")
+    cluster.goatctl("exec", "redis.1", "redis-cli", "save")
+    (directory / path).parent.mkdir(exist_ok=True)
+    shutil.copy(cluster.files("keys") / "dump.rdb", directory / path)
+    command = ["volume", "import", "keys", directory, "--owner", f"{USER}:{USER}", "--force", "--monitor", "0"]
+    expect(cluster.refusal(*command), 'Redis reads "dump.rdb" in keys', f'have only "{path}"')
+    (directory / path).rename(directory / "dump.rdb")
+    cluster.goatctl(*command)
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"
+
+
 def test_a_pause_warns_of_the_keys_in_memory(cluster: Cluster, directory: Path) -> None:
     start_redis(cluster, "--dir /data")
     expect(warnings_of(cluster, *backup_command(directory, "--pause")), "lacks all its keys; use --stop")

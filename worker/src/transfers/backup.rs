@@ -130,9 +130,7 @@ fn command_checksum(settings: &BackupSettings) -> Option<u32> {
 
 async fn save_stopped(job: &Job<'_>, restic: &Restic<'_>, name: &str, tags: &str) -> Result<(), Error> {
     job.machine.check_unwritten(name).await?;
-    if let Some(warning) = unsaved_keys::warning_of_stop(job.machine, name).await? {
-        job.warn(&warning);
-    }
+    unsaved_keys::warn_of_stop(job, name).await?;
     save_files(job, restic, name, tags).await
 }
 

@@ -1,6 +1,5 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
-use std::collections::HashMap;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -77,7 +76,7 @@ pub(super) async fn run(
         job.set_progress(|progress| progress.life = life.to_string());
     }
     if phase == TransferPhase::Copying {
-        return staged.commit(job, order, name, HashMap::new()).await;
+        return staged.replace(job, order, name).await;
     }
     job.fetch_images(order).await?;
     staging::pin_present(job, order, name).await

@@ -1,13 +1,15 @@
 //! Refuses new files of a volume with which Redis would start empty, or soon take no writes.
 
+use std::fs::DirEntry;
 use std::path::Path;
 
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 
+use super::file_search;
 use super::job::{Error, Job, Machine, blocking, mebibytes};
 use super::redis_server::Server;
-use crate::redis_directory::{dump_bytes, has_newer_log, has_only_dump};
+use crate::redis_directory::{dump_bytes, dump_names, has_newer_log, has_only_dump};
 
 /// Fails if a server would look for an append-only file, and the files in `staged` have only a dump.
 pub(super) async fn check_are_read(
@@ -43,7 +45,7 @@ pub(super) async fn check_log_is_read(job: &Job<'_>, name: &str, staged: &Path) 
         let mut dirs = servers.iter().filter(|it| !it.has_log).filter_map(|it| Some(staged.join(it.part_of(&volume)?)));
         Ok(dirs.find(|dir| has_newer_log(dir)).map(|dir| dump_bytes(&dir).is_some()))
     });
-    let remedy = "scale its service to 0, repeat this command, and add `--appendonly yes`";
+    let remedy = "scale its service to 0, repeat this command, and add `--appendonly yes` with --force";
     match has_dump.await? {
         None => {}
         Some(true) => job.warn(&format!(
@@ -56,6 +58,32 @@ pub(super) async fn check_log_is_read(job: &Job<'_>, name: &str, staged: &Path) 
         }
     }
     Ok(())
+}
+
+/// Fails if a running server reads only its dump, and the files in `staged` have one under another name, or in another directory.
+pub(super) async fn check_dump_is_found(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
+    let users = machine.volumes().users_of(name).await?;
+    let (name, staged) = (name.to_owned(), staged.to_owned());
+    blocking(move || {
+        for server in Server::all_in(&users)?.iter().filter(|it| !it.has_log) {
+            let Some(part) = server.part_of(&name) else { continue };
+            let places = Vec::from_iter(dump_names(&server.dir()).into_iter().map(|file| part.join(file)));
+            // A server that has never saved does not show the name that it expects.
+            let Some(place) = places.first() else { continue };
+            if places.iter().any(|place| staged.join(place).exists()) {
+                continue;
+            }
+            let is_dump = |entry: &DirEntry| Ok(entry.path().extension().is_some_and(|it| it == "rdb"));
+            if let Some(other) = file_search::find(&staged, is_dump)? {
+                return Err(Error::permanent(format!(
+                    "Redis reads {place:?} in {name}, and the new files have only {other:?}, so it would start empty; give the dump \
+                     that path, or scale the service to 0, repeat this command, and change its settings"
+                )));
+            }
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Fails if the disk of `staged` cannot take a second dump. Redis writes that before it deletes the first.

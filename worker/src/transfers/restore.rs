@@ -1,6 +1,5 @@
 //! The phases of a restore, and of the load of a dump. The backup is downloaded and verified before anything is stopped or replaced.
 
-use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -90,7 +89,7 @@ pub(super) async fn run(
     }
     match phase {
         TransferPhase::Copying if is_load => load::run(job, order, name, &staged.dir).await,
-        TransferPhase::Copying => staged.commit(job, order, name, HashMap::new()).await,
+        TransferPhase::Copying => staged.replace(job, order, name).await,
         _ if is_load => Ok(()),
         _ => staging::pin_present(job, order, name).await,
     }

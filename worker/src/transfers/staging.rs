@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
-use super::{file_search, image_volumes, mapped_owners, postgres_files, redis_files, stopped_tasks};
+use super::{file_search, image_volumes, mapped_owners, postgres_files, redis_files, stopped_tasks, unsaved_keys};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
@@ -154,11 +154,14 @@ pub(super) async fn warn_of_undeletable(job: &Job<'_>, name: &str) -> Result<(),
 /// Protects the files that a transfer will replace, since its tasks get them back if it fails.
 /// First checks that the tasks can use the new ones.
 pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    // They are of an earlier transfer.
+    job.machine.redis_dumps.set(name, Vec::new());
     let staged = Staged::open(job, 0).await?;
     mapped_owners::check(job, name, &staged.dir).await?;
     redis_files::check_are_read(job.machine, order, name, &staged.dir).await?;
     if job.machine.volumes().find_volume(name).await?.is_some() {
         redis_files::check_log_is_read(job, name, &staged.dir).await?;
+        redis_files::check_dump_is_found(job.machine, name, &staged.dir).await?;
         postgres_files::check_are_read(job.machine, name, &staged.dir).await?;
         staged.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;
@@ -212,6 +215,12 @@ impl Staged {
             Some(mark) => Ok(!mark.is_of(&self.dir)?),
             None => Ok(false),
         }
+    }
+
+    /// Commits the files of a restore or an import, which [`pin_present`] has prepared.
+    pub async fn replace(&self, job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+        unsaved_keys::warn_of_stop(job, name).await?;
+        self.commit(job, order, name, HashMap::new()).await
     }
 
     /// Makes complete files those of their volume, which is created if necessary.

@@ -26,11 +26,14 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
 
 /// The same for a restore or an import. It only warns of the volume that it replaces, and of empty ones, which may be restored next.
 pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    let mut dumps = Vec::new();
     for (volume, users) in other_volumes(job.machine, order, name).await? {
         let checked = check_survives_container(job.machine, &volume, &users).await;
         checked.map_err(|error| with_reason(error, name, &volume))?;
         image_volumes::warn_of_bypass(job, &volume, &users).await;
+        dumps.extend(unsaved_keys::dumps_in(job.machine, &volume, &users).await?);
     }
+    job.machine.redis_dumps.set(name, dumps);
     let users = job.machine.volumes().users_of(name).await?;
     image_volumes::warn_of_bypass(job, name, &users).await;
     host_names::warn(job, name, &users).await;

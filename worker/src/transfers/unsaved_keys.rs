@@ -36,13 +36,19 @@ pub(super) async fn warn_of_pause(job: &Job<'_>, name: &str, users: &[VolumeUser
     Ok(())
 }
 
+/// Like [`warning_of_stop`], for a transfer that this node reports.
+pub(super) async fn warn_of_stop(job: &Job<'_>, name: &str) -> Result<(), Error> {
+    warning_of_stop(job.machine, name).await?.iter().for_each(|warning| job.warn(warning));
+    Ok(())
+}
+
 /// Once the tasks have stopped, returns a warning if a server has written no new dump.
 pub(super) async fn warning_of_stop(machine: &Machine, name: &str) -> Result<Option<String>, Error> {
     let dumps = machine.redis_dumps.get(name);
     let old = blocking(move || Ok(dumps.into_iter().find(|dump| dump_time(&dump.dir) == dump.saved_at))).await?;
     Ok(old.map(|dump| {
         format!(
-            "Redis in {} has not saved as it stopped, and has lost {}; unless it is only a cache, give it save points, start it \
+            "Redis in {} has not saved as it stopped, and may have lost {}; unless it is only a cache, give it save points, start it \
              with `exec`, and allow it the time to save, or see \"Turn on the append-only file\" in docs/backups.md",
             dump.container,
             dump.missing_keys()
