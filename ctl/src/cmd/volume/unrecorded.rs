@@ -33,6 +33,17 @@ pub(super) async fn nodes_with(client: &Client, name: &String) -> Result<Vec<Str
     Ok(locate(client, &[name].into()).await?.into_iter().map(|found| found.node.name).collect())
 }
 
+/// Returns the nodes that have a Docker volume of this name, and no such copy among `recorded`.
+pub(super) async fn nodes_with_unrecorded(
+    client: &Client,
+    name: &String,
+    recorded: &[Volume],
+) -> Result<Vec<Node>, Failure> {
+    let is_recorded = |node: &Node| recorded.iter().any(|it| it.name == *name && it.node_id == node.id);
+    let nodes = locate(client, &[name].into()).await?.into_iter().map(|found| found.node);
+    Ok(nodes.filter(|node| !is_recorded(node)).collect())
+}
+
 /// Refuses to restore a volume that the cluster does not know, while `nodes` have it.
 pub(super) fn check_none_is_passed_over(name: &str, nodes: &[String]) -> Result<(), Failure> {
     let (subject, remedy) = match nodes {
@@ -66,12 +77,11 @@ pub(super) fn warn_of_passed_over(name: &str, nodes: &[String], target: &str) {
 pub(super) async fn warn_of_substitutes(client: &Client, given_up: &Volume) -> Result<(), Failure> {
     let name = &given_up.name;
     let recorded = client.list_volumes().await?;
-    let is_recorded = |node: &Node| recorded.iter().any(|it| it.name == *name && it.node_id == node.id);
-    for found in locate(client, &[name].into()).await?.into_iter().filter(|it| !is_recorded(&it.node)) {
+    for node in nodes_with_unrecorded(client, name, &recorded).await? {
         print_stderr(&format!(
             "warning: {} has a Docker volume {name}, which the cluster has not recorded; a task that starts there gets its data, \
              which may be older than the last backup",
-            found.node.name
+            node.name
         ));
     }
     Ok(())

@@ -10,12 +10,13 @@ use goat_proto::v1::{Backup, BackupStore, ForgetVolumeRequest, Node, Volume, Vol
 use super::next_task;
 use crate::cli::ConvergeFlags;
 use crate::client::{Client, Control, new_request_id};
-use crate::cmd::apply::data::{allows, locate};
+use crate::cmd::apply::data::allows;
 use crate::cmd::restore::current_services;
 use crate::cmd::second_writers::present_specs;
 use crate::cmd::volume::steps;
 use crate::cmd::volume::stores::Listings;
 use crate::cmd::volume::transfer::{self, is_lost};
+use crate::cmd::volume::unrecorded::nodes_with_unrecorded;
 use crate::command_context::CommandContext;
 use crate::exit::{Failure, print_stderr};
 use crate::wait::WaitOutcome;
@@ -128,9 +129,8 @@ pub(super) async fn check_has_no_unrecorded_copy(
     name: &String,
     volumes: &[Volume],
 ) -> Result<(), Failure> {
-    let is_recorded = |node: &Node| volumes.iter().any(|it| it.name == *name && it.node_id == node.id);
-    let found = locate(client, &[name].into()).await?.into_iter().map(|it| it.node);
-    let nodes = Vec::from_iter(found.filter(|it| it.availability == "active" && !is_recorded(it)).map(|it| it.name));
+    let found = nodes_with_unrecorded(client, name, volumes).await?.into_iter();
+    let nodes = Vec::from_iter(found.filter(|it| it.availability == "active").map(|it| it.name));
     let Some(first) = nodes.first() else { return Ok(()) };
     Err(Failure::failed(format!(
         "a task might not start empty: the cluster has not recorded the Docker volume {name} on {}",
