@@ -39,24 +39,22 @@ fn subdirectories(root: &Path, part: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Returns a directory of a running server that `staged` lacks, and one that `staged` has in its place. Blocks.
-fn find_mismatch(present: &Path, staged: &Path) -> Option<(PathBuf, PathBuf)> {
+fn find_mismatch(used: &BTreeSet<PathBuf>, staged: &Path) -> Option<(PathBuf, PathBuf)> {
     let new = data_dirs(staged);
     if new.is_empty() {
         return None;
     }
-    let used = used_dirs(present);
-    Some((used.difference(&new).next()?.clone(), new.difference(&used).next()?.clone()))
+    Some((used.difference(&new).next()?.clone(), new.difference(used).next()?.clone()))
 }
 
 /// Returns the major version of a running server, and another one that `staged` has in its directory. Blocks.
-fn find_other_version(present: &Path, staged: &Path) -> Option<(String, String)> {
+fn find_other_version(present: &Path, used: &BTreeSet<PathBuf>, staged: &Path) -> Option<(String, String)> {
     let version_in = |dir: PathBuf| {
         let file = dir.join("PG_VERSION");
         file.symlink_metadata().ok().filter(|it| it.is_file() && it.len() <= MAX_VERSION_BYTES)?;
         let text = std::fs::read_to_string(file).ok()?.trim().to_owned();
         text.parse::<f32>().is_ok().then_some(text)
     };
-    let used = used_dirs(present);
     let mut versions = used.iter().filter_map(|part| version_in(present.join(part)).zip(version_in(staged.join(part))));
     versions.find(|(running, new)| running != new)
 }
@@ -69,7 +67,10 @@ pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path)
         return Ok(());
     }
     let staged = staged.to_owned();
-    let find = move || Ok((find_other_version(&present, &staged), find_mismatch(&present, &staged)));
+    let find = move || {
+        let used = used_dirs(&present);
+        Ok((find_other_version(&present, &used, &staged), find_mismatch(&used, &staged)))
+    };
     let (versions, places) = blocking(find).await?;
     if let Some((running, new)) = versions {
         return Err(Error::permanent(format!(
@@ -110,7 +111,7 @@ mod tests {
             (&[], None),
         ] {
             let expected = other.map(|other| ("pgdata".into(), other.into()));
-            assert_eq!(find_mismatch(present.path(), volume(files).path()), expected, "{files:?}");
+            assert_eq!(find_mismatch(&used_dirs(present.path()), volume(files).path()), expected, "{files:?}");
         }
     }
 }
