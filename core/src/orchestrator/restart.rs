@@ -19,6 +19,8 @@ const IMAGE_DELAY_MS: u64 = 30_000;
 const IMAGE_MAX_DELAY_MS: u64 = 600_000;
 /// Consecutive failures up to which a conflict on a node is taken as a reason to try another, not as a failure of the service.
 const CONFLICT_ATTEMPTS: u32 = 5;
+/// Restarts after a transfer for which `max_attempts` does not hold. With their delays they take about two minutes.
+const ATTEMPTS_AFTER_TRANSFER: u32 = 8;
 
 /// The decision for a slot whose task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,13 @@ pub fn decide_restart(policy: &RestartPolicy, ended: &Task, random: u64) -> Rest
     };
     let was_stable = ended.ran_ms().is_some_and(|ran_ms| ran_ms >= policy.stable_after_ms);
     let failures = if was_stable { 1 } else { ended.failures.saturating_add(1) };
+    // A transfer starts its tasks together, so one that has served before may only lack its database.
+    let is_resuming = ended.cause == Cause::Transfer && ended.run == 0 && !was_stable;
+    if should_restart && is_resuming && policy.max_attempts.is_some() && failures <= ATTEMPTS_AFTER_TRANSFER {
+        let usual_ms = backoff_ms(&RestartPolicy::default(), failures, random);
+        let wait_ms = class.wait_ms(policy, failures, random).max(usual_ms);
+        return RestartDecision::Restart { wait_ms, failures, cause: Cause::Transfer };
+    }
     if !should_restart || (!must_retry && policy.max_attempts.is_some_and(|max| failures > max)) {
         return RestartDecision::Leave;
     }

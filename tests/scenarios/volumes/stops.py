@@ -585,3 +585,17 @@ def test_the_pin_of_an_image_has_the_name_that_its_task_needs(cluster: Cluster, 
     (cluster.files("data") / "may-end").touch()
     wait_until("the backup has ended", lambda: not cluster.active_transfers())
     assert [it["Image"] for it in running if it["Names"][0].startswith("/goat-image-pin")] == [SHELL]
+
+
+def test_a_service_with_few_restarts_outlasts_the_start_of_its_database(cluster: Cluster, directory: Path) -> None:
+    # After its first start, the database is ready only once the application has failed four times.
+    database = "trap 'rm /data/socket; exit' TERM; [ ! -e /data/failures ] || until [ $(wc -l </data/failures) -ge 4 ]; do sleep 0.1; done"
+    cluster.create_container_service("db", f"{database}; touch /data/socket /data/failures", "--mount", "data:/data")
+    wait_until("the database is ready", (cluster.files("data") / "socket").exists)
+    application = "[ -e /data/socket ] || { echo >>/data/failures; exit 1; }; touch /data/served"
+    cluster.create_container_service("web", application, "--mount", "data:/data", "--restart", "on-failure", "--restart-max-attempts", 1)
+    wait_until("the application serves", (cluster.files("data") / "served").exists)
+    (cluster.files("data") / "served").unlink()
+    cluster.attempt(*backup(directory, "--stop"))
+    assert transfer(cluster, "phase") == "done"
+    wait_until("the application serves again", (cluster.files("data") / "served").exists)

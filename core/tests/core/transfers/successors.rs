@@ -164,6 +164,22 @@ fn no_other_service_takes_the_port_of_a_stopped_task() {
 }
 
 #[test]
+fn few_restarts_last_longer_after_a_backup_but_not_for_ever() {
+    let mut spec = restarting(RestartCondition::OnFailure, mounting("data", 1));
+    spec.restart.max_attempts = Some(1);
+    let mut leader = scheduled(running(spec), BackupMethod::Stop);
+    follow_schedule(&mut leader, 1);
+    advance_to(&mut leader, TransferPhase::Done);
+    let mut failures = 0;
+    while failures < 20 && !leader.newest(DB, 1).state.is_terminal() {
+        leader.end_newest(DB, 1, TaskState::Failed);
+        leader.settle_after(80_000);
+        failures += 1;
+    }
+    assert_eq!(failures, 9);
+}
+
+#[test]
 fn an_update_in_progress_continues_after_a_backup() {
     let mut leader = with_schedule(BackupMethod::Stop);
     follow_schedule(&mut leader, 1);
