@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
+use goat_core::model::redis::PROGRAMS;
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
@@ -70,8 +70,13 @@ pub(crate) fn writes_log(process: &Path) -> Option<bool> {
     if !PROGRAMS.contains(&std::fs::read_to_string(process.join("comm")).ok()?.trim()) {
         return None;
     }
+    // A Sentinel has no keys. It shows that mode in its title.
+    if std::fs::read_to_string(process.join("cmdline")).is_ok_and(|title| title.contains("[sentinel]")) {
+        return None;
+    }
     let mut open = process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok());
-    Some(open.any(|file| file.extension().is_some_and(|it| it == "aof")))
+    // While a server loads the first part of that file, it has no other one open.
+    Some(open.any(|file| [".aof", ".base.rdb"].iter().any(|end| file.to_string_lossy().ends_with(end))))
 }
 
 /// Whether a server runs in this directory without an append-only file. One that is there then lacks the newer keys.

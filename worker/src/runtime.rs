@@ -34,7 +34,7 @@ use crate::persistence::durable;
 use crate::task::{Exit, StartRequest, TaskMeta};
 
 pub use access::{Access, AttachedCommand, CommandControl, ExecOutput, TerminalSize, UserCommand};
-pub use volume_data::{ContainerMount, LocalVolume, MountSource, MountedVolume, VolumeData, VolumeUser};
+pub use volume_data::{ContainerMount, ImageDefaults, LocalVolume, MountSource, MountedVolume, VolumeData, VolumeUser};
 
 /// The variable that marks the command of a dump or a load.
 pub(crate) const TRANSFER_VARIABLE: &str = "GOAT_TRANSFER_COMMAND";

@@ -23,6 +23,7 @@ mod job;
 mod load;
 mod mapped_files;
 mod mapped_owners;
+mod next_servers;
 mod omissions;
 mod output;
 mod pauses;

@@ -1,11 +1,54 @@
 //! Reads the options about the files of Redis from the command of a service.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use super::command_words::{option, words};
 use super::{Mount, ServiceSpec};
 
 /// The directory of the official image.
 const DEFAULT_DIR: &str = "/data";
+const DEFAULT_DUMP: &str = "dump.rdb";
+pub const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
+/// The entrypoints of these images start the server with arguments that name no program.
+const IMAGES: [&str; 2] = ["redis", "valkey"];
+
+/// Whether the command, or else the name of the image, shows that the tasks run a server.
+pub fn is_server(spec: &ServiceSpec) -> bool {
+    let name = spec.image.rsplit('/').next().and_then(|last| last.split([':', '@']).next());
+    let has_no_program = spec.command.is_empty() && spec.args.first().is_none_or(|first| first.starts_with('-'));
+    server_words(spec).is_some() || (has_no_program && name.is_some_and(|name| IMAGES.contains(&name)))
+}
+
+/// Whether the server reads an append-only file. `None` if the command starts none, or if a config file or a variable may decide.
+pub fn reads_log(spec: &ServiceSpec) -> Option<bool> {
+    match option(spec, "--appendonly") {
+        Some(value) => (!value.contains('$')).then(|| value.eq_ignore_ascii_case("yes")),
+        None => has_all_settings(spec).then_some(false),
+    }
+}
+
+/// Returns the name of the dump that the server reads. `None` like [`reads_log`].
+pub fn dump_name(spec: &ServiceSpec) -> Option<&str> {
+    let name = option(spec, "--dbfilename").or_else(|| has_all_settings(spec).then_some(DEFAULT_DUMP));
+    name.filter(|name| !name.contains('$'))
+}
+
+/// Whether the command starts a server whose settings are all among its words.
+fn has_all_settings(spec: &ServiceSpec) -> bool {
+    server_words(spec).is_some_and(|words| {
+        // Only the first argument can be a config file. A variable there, or after a value, may stand for options.
+        let is_value = |at: usize| at > 0 && words[at - 1].starts_with("--");
+        let may_be_options = |(at, word): (usize, &&str)| *word == "--include" || (word.contains('$') && !is_value(at));
+        words.first().is_none_or(|first| first.starts_with("--")) && !words.iter().enumerate().any(may_be_options)
+    })
+}
+
+/// Returns the words after the name of the server's program.
+fn server_words(spec: &ServiceSpec) -> Option<Vec<&str>> {
+    let mut words = words(spec);
+    let at = words.iter().rposition(|word| PROGRAMS.iter().any(|name| Path::new(word).ends_with(name)))?;
+    Some(words.split_off(at + 1)).filter(|rest| !rest.contains(&"--sentinel"))
+}
 
 /// Returns the directory that a Redis with this spec has in its container.
 pub fn dir(spec: &ServiceSpec) -> &Path {
@@ -14,6 +57,11 @@ pub fn dir(spec: &ServiceSpec) -> &Path {
     let is_usual_mounted = spec.mounts.iter().any(|mount| Path::new(DEFAULT_DIR).starts_with(&mount.target));
     let is_in_workdir = workdir.is_absolute() && (workdir.starts_with(DEFAULT_DIR) || !is_usual_mounted);
     option(spec, "--dir").map_or(if is_in_workdir { workdir } else { Path::new(DEFAULT_DIR) }, Path::new)
+}
+
+/// Returns the dump that the command names, or else the usual one.
+pub fn dump_path(spec: &ServiceSpec) -> PathBuf {
+    dir(spec).join(option(spec, "--dbfilename").unwrap_or(DEFAULT_DUMP))
 }
 
 /// Whether the command turns on the append-only file, which Redis then reads in place of its dump.
@@ -42,12 +90,25 @@ pub fn only_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
     above.min_by_key(|(_, part)| part.as_os_str().len()).filter(|_| !is_split)
 }
 
-/// Returns the last value of an option in the command, which may be the script of a shell.
-fn option<'a>(spec: &'a ServiceSpec, name: &str) -> Option<&'a str> {
-    words(spec).windows(2).rfind(|pair| pair[0] == name).map(|pair| pair[1])
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn words(spec: &ServiceSpec) -> Vec<&str> {
-    let parts = spec.command.iter().chain(&spec.args).flat_map(|word| word.split_whitespace());
-    parts.map(|word| word.trim_matches(['"', '\'', ';'])).collect()
+    #[test]
+    fn only_a_command_with_all_settings_shows_the_files_of_its_server() {
+        for (script, log, dump) in [
+            ("docker-entrypoint.sh redis-server", Some(false), Some("dump.rdb")),
+            ("exec /bin/valkey-server --requirepass $WORD --dbfilename k.rdb", Some(false), Some("k.rdb")),
+            ("redis-server /etc/redis.conf", None, None),
+            ("redis-server /etc/redis.conf --appendonly yes", Some(true), None),
+            ("redis-server --port 1 $MORE", None, None),
+            ("redis-server --include more.conf", None, None),
+            ("redis-server --appendonly $LOG", None, Some("dump.rdb")),
+            ("redis-server --sentinel", None, None),
+            ("run.sh", None, None),
+        ] {
+            let spec = ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
+            assert_eq!((reads_log(&spec), dump_name(&spec)), (log, dump), "{script}");
+        }
+    }
 }

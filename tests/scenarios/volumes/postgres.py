@@ -197,3 +197,6 @@ def test_a_database_of_another_directory_or_version_does_not_replace_a_running_o
     (directory / "copy").rename(directory / "volume/pg")
     expect(cluster.refusal("volume", "import", "pg", directory / "volume", "--force", "--monitor", "0"), "are of version 9.6")
     assert query(cluster, "SELECT fill FROM rows").strip() == "kept"
+    other = next(worker for worker in WORKERS if worker != cluster.node_of("pg"))
+    expect(cluster.refusal("volume", "import", "pg", directory / "volume/pg", "--to", other, "--force"), "so it would start empty")
+    assert query(cluster, "SELECT fill FROM rows").strip() == "kept"

@@ -237,6 +237,25 @@ def test_an_update_does_not_bring_back_a_log_that_the_running_server_has_left(cl
     assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "shipped"
 
 
+def test_a_server_that_has_left_the_log_of_its_command_is_not_stopped(cluster: Cluster) -> None:
+    cluster.create_container_service("owner", f"chown {USER} /data", "--mount", "keys:/data", "--constraint", "node.name==w1")
+    wait_until("the volume has its owner", lambda: cluster.files("keys").stat().st_uid == USER)
+    cluster.goatctl("service", "rm", "owner")
+    start_redis(cluster, "--dir /data --appendonly yes")
+    cluster.goatctl("exec", "redis.1", "redis-cli", "config", "set", "appendonly", "no")
+    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "shipped")
+    expect(cluster.refusal(*MOVE), "has stopped writing the append-only file")
+    turn_on_log(cluster)
+    cluster.goatctl(*MOVE)
+    assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "shipped"
+
+
+def test_a_log_that_the_next_task_ignores_hides_no_lost_keys(cluster: Cluster) -> None:
+    start_redis(cluster, "--dir /data --save ''")
+    turn_on_log(cluster)
+    expect(warnings_of(cluster, *MOVE), "has not saved as it stopped")
+
+
 def test_a_dump_is_not_imported_for_a_server_with_a_log_on_another_node(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("redis", ": redis-server --appendonly yes", "--mount", "keys:/data")
     other = next(worker for worker in WORKERS if worker != cluster.node_of("keys"))

@@ -37,11 +37,22 @@ pub struct MountedVolume {
     pub is_anonymous: bool,
 }
 
+/// What an image gives the containers whose specs do not say otherwise.
+#[derive(Debug, Clone, Default)]
+pub struct ImageDefaults {
+    pub entrypoint: Vec<String>,
+    pub command: Vec<String>,
+    pub env: BTreeMap<String, String>,
+    pub workdir: String,
+}
+
 /// A running container that mounts a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeUser {
     pub container_id: String,
     pub name: String,
+    /// Its program and arguments, as one line.
+    pub command: String,
     /// `None` unless it belongs to this node.
     pub task: Option<TaskId>,
     pub can_write: bool,
@@ -134,6 +145,9 @@ pub trait VolumeData: Send + Sync {
 
     /// Returns all mounts of a container that uses a volume, whose files are in `dir`. None if the container is gone.
     async fn mounts_of(&self, container_id: &str, name: &str, dir: &Path) -> Result<Vec<ContainerMount>, Error>;
+
+    /// `None` if the node lacks the image.
+    async fn image_defaults(&self, reference: &str) -> Result<Option<ImageDefaults>, Error>;
 
     /// Returns the paths that a container has added to those of its image, without its mounts.
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error>;

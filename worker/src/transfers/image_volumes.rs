@@ -169,6 +169,7 @@ mod tests {
         let user = VolumeUser {
             container_id: "c".into(),
             name: "web".into(),
+            command: String::new(),
             task: Some(task),
             can_write: true,
             is_by_path: false,

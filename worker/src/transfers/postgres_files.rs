@@ -1,10 +1,13 @@
-//! Refuses new files of a volume that have their PostgreSQL in another directory than the running server. That would start empty.
-//! With files of another major version, it would not start.
+//! Refuses new files of a volume that have their PostgreSQL in another directory than its server. That would start empty.
+//! With files of another major version, it would not start. A running server shows what it reads; without one, the specs do.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::job::{Error, Machine, blocking};
+use goat_core::model::postgres;
+
+use super::job::{Error, Job, blocking};
+use super::next_servers::{Mismatch, NextServer};
 
 /// The official images have their data in the volume itself, in `data`, or in `VERSION/docker`. A subpath may come before that.
 const MAX_DEPTH: usize = 3;
@@ -28,9 +31,28 @@ fn data_dirs(root: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-/// Like [`data_dirs`], with only those in which a server runs.
-fn used_dirs(root: &Path) -> BTreeSet<PathBuf> {
-    data_dirs(root).into_iter().filter(|part| root.join(part).join("postmaster.pid").exists()).collect()
+/// What a server expects in its directory.
+#[derive(Debug)]
+struct Expectation {
+    major_version: Option<String>,
+    starts: bool,
+}
+
+/// By the parts of the volume in which servers have their data.
+type Expectations = BTreeMap<PathBuf, Expectation>;
+
+/// Blocks.
+fn of_running(root: &Path) -> Expectations {
+    let used = data_dirs(root).into_iter().filter(|part| root.join(part).join("postmaster.pid").exists());
+    used.map(|part| (part.clone(), Expectation { major_version: version_in(&root.join(part)), starts: true })).collect()
+}
+
+fn of_next(servers: &[NextServer]) -> Expectations {
+    let expect = |server: &NextServer| {
+        let major_version = server.spec.env.get(postgres::VERSION_VARIABLE).cloned();
+        Some((server.part_of(postgres::dir(&server.spec)?)?, Expectation { major_version, starts: server.starts() }))
+    };
+    servers.iter().filter_map(expect).collect()
 }
 
 fn subdirectories(root: &Path, part: &Path) -> impl Iterator<Item = PathBuf> {
@@ -38,52 +60,53 @@ fn subdirectories(root: &Path, part: &Path) -> impl Iterator<Item = PathBuf> {
     entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())).map(move |it| part.join(it.file_name()))
 }
 
-/// Returns a directory of a running server that `staged` lacks, and one that `staged` has in its place. Blocks.
-fn find_mismatch(used: &BTreeSet<PathBuf>, staged: &Path) -> Option<(PathBuf, PathBuf)> {
-    let new = data_dirs(staged);
-    if new.is_empty() {
-        return None;
-    }
-    Some((used.difference(&new).next()?.clone(), new.difference(used).next()?.clone()))
+fn version_in(dir: &Path) -> Option<String> {
+    let file = dir.join("PG_VERSION");
+    file.symlink_metadata().ok().filter(|it| it.is_file() && it.len() <= MAX_VERSION_BYTES)?;
+    let text = std::fs::read_to_string(file).ok()?.trim().to_owned();
+    text.parse::<f32>().is_ok().then_some(text)
 }
 
-/// Returns the major version of a running server, and another one that `staged` has in its directory. Blocks.
-fn find_other_version(present: &Path, used: &BTreeSet<PathBuf>, staged: &Path) -> Option<(String, String)> {
-    let version_in = |dir: PathBuf| {
-        let file = dir.join("PG_VERSION");
-        file.symlink_metadata().ok().filter(|it| it.is_file() && it.len() <= MAX_VERSION_BYTES)?;
-        let text = std::fs::read_to_string(file).ok()?.trim().to_owned();
-        text.parse::<f32>().is_ok().then_some(text)
-    };
-    let mut versions = used.iter().filter_map(|part| version_in(present.join(part)).zip(version_in(staged.join(part))));
-    versions.find(|(running, new)| running != new)
+/// Blocks.
+fn find_other_version(name: &str, expected: &Expectations, staged: &Path) -> Option<Mismatch> {
+    expected.iter().find_map(|(part, server)| {
+        let (own, new) = server.major_version.as_ref().zip(version_in(&staged.join(part)))?;
+        (*own != new).then(|| Mismatch {
+            problem: format!(
+                "PostgreSQL {own} runs in {name}, and could not open the new files, which are of version {new}"
+            ),
+            change: "give the service the image of that version",
+            starts: server.starts,
+        })
+    })
 }
 
-/// Fails if a running server would not find the database that the files in `staged` have, or could not open it.
-pub(super) async fn check_are_read(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
-    let Some(present) = machine.files_of(name).await? else { return Ok(()) };
+/// Finds a directory of a server that `staged` lacks, if that has a database which no server opens. Blocks.
+fn find_other_place(name: &str, expected: &Expectations, staged: &Path) -> Option<Mismatch> {
+    let (own, server) = expected.iter().find(|(part, _)| !staged.join(part).join("PG_VERSION").exists())?;
+    let new = data_dirs(staged).into_iter().find(|part| !expected.contains_key(part))?;
+    let [own, new] = [own, &new].map(|part| Path::new("/").join(part));
+    Some(Mismatch {
+        problem: format!(
+            "PostgreSQL runs in {own:?} of {name}, and the new files have their database in {new:?}, so it would start empty"
+        ),
+        change: "give the service the PGDATA and the image of those files with --force",
+        starts: server.starts,
+    })
+}
+
+/// Fails if a server would not find the database that the files in `staged` have, or could not open it.
+pub(super) async fn check_are_read(job: &Job<'_>, next: &[NextServer], name: &str, staged: &Path) -> Result<(), Error> {
     // A server that was killed has left its `postmaster.pid`.
-    if !machine.volumes().users_of(name).await?.iter().any(|user| user.can_write) {
-        return Ok(());
-    }
-    let staged = staged.to_owned();
+    let is_written = job.machine.volumes().users_of(name).await?.iter().any(|user| user.can_write);
+    let present = job.machine.volumes().find_volume(name).await?.and_then(|it| it.dir).filter(|_| is_written);
+    let (name, staged, declared) = (name.to_owned(), staged.to_owned(), of_next(next));
     let find = move || {
-        let used = used_dirs(&present);
-        Ok((find_other_version(&present, &used, &staged), find_mismatch(&used, &staged)))
+        // A script may have given the running server another directory than its spec does.
+        let expected = present.map(|root| of_running(&root)).filter(|it| !it.is_empty()).unwrap_or(declared);
+        Ok(find_other_version(&name, &expected, &staged).or_else(|| find_other_place(&name, &expected, &staged)))
     };
-    let (versions, places) = blocking(find).await?;
-    if let Some((running, new)) = versions {
-        return Err(Error::permanent(format!(
-            "PostgreSQL {running} runs in {name}, and could not open the new files, which are of version {new}; scale its service to \
-             0, repeat this command, and give the service the image of that version"
-        )));
-    }
-    let Some((used, new)) = places else { return Ok(()) };
-    let [used, new] = [used, new].map(|part| Path::new("/").join(part));
-    Err(Error::permanent(format!(
-        "PostgreSQL runs in {used:?} of {name}, and the new files have their database in {new:?}, so it would start empty; scale its \
-         service to 0, repeat this command, and give the service the PGDATA and the image of those files with --force"
-    )))
+    blocking(find).await?.map_or(Ok(()), |mismatch| mismatch.report(job))
 }
 
 #[cfg(test)]
@@ -110,8 +133,43 @@ mod tests {
             (&["notes.txt"], None),
             (&[], None),
         ] {
-            let expected = other.map(|other| ("pgdata".into(), other.into()));
-            assert_eq!(find_mismatch(&used_dirs(present.path()), volume(files).path()), expected, "{files:?}");
+            let expected = other.map(|other| {
+                format!(
+                    "PostgreSQL runs in \"/pgdata\" of db, and the new files have their database in \"/{other}\", so it would start \
+                     empty"
+                )
+            });
+            let found = find_other_place("db", &of_running(present.path()), volume(files).path());
+            assert_eq!(found.map(|it| it.problem), expected, "{files:?}");
+        }
+    }
+
+    #[test]
+    fn a_spec_and_its_image_show_the_directory_of_a_server() {
+        use goat_core::model::{Mount, ServiceSpec};
+
+        let image = crate::runtime::ImageDefaults {
+            entrypoint: vec!["docker-entrypoint.sh".into()],
+            command: vec!["postgres".into()],
+            env: [("PGDATA".into(), "/pg/18/docker".into())].into(),
+            workdir: String::new(),
+        };
+        let mount = Mount { source: "db".into(), target: "/pg".into(), subpath: "main".into(), ..Mount::default() };
+        for (args, directory, expected) in [
+            (&[][..], None, Some("main/18/docker")),
+            (&["-c", "fsync=on"], Some("/pg/"), Some("main")),
+            (&["postgres", "-D", "/pg/own"], None, Some("main/own")),
+            (&[], Some("/elsewhere"), None),
+            (&["sleep", "1d"], None, None),
+        ] {
+            let spec = ServiceSpec {
+                args: args.iter().map(ToString::to_string).collect(),
+                env: directory.into_iter().map(|it| ("PGDATA".to_owned(), it.to_owned())).collect(),
+                mounts: vec![mount.clone()],
+                ..ServiceSpec::default()
+            };
+            let parts = Vec::from_iter(of_next(&[NextServer::new(spec, image.clone())]).into_keys());
+            assert_eq!(parts, Vec::from_iter(expected.map(PathBuf::from)), "{args:?} {directory:?}");
         }
     }
 }

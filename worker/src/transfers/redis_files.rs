@@ -1,89 +1,99 @@
 //! Refuses new files of a volume with which Redis would start empty, or soon take no writes.
 
+use std::ffi::OsString;
 use std::fs::DirEntry;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
-use goat_proto::v1::TransferOrder;
+use goat_core::model::redis;
 use goat_tree_copy::Tree;
 
 use super::file_search;
-use super::job::{Error, Job, Machine, blocking, mebibytes};
+use super::job::{Error, Job, blocking, mebibytes};
+use super::next_servers::{Mismatch, NextServer};
 use super::redis_server::Server;
 use crate::redis_directory::{dump_bytes, dump_names, has_newer_log, has_only_dump};
 
-/// Fails if a server would look for an append-only file, and the files in `staged` have only a dump.
-pub(super) async fn check_are_read(
-    machine: &Machine,
-    order: &TransferOrder,
-    name: &str,
-    staged: &Path,
-) -> Result<(), Error> {
-    let users = machine.volumes().users_of(name).await?;
-    let (name, staged) = (name.to_owned(), staged.to_owned());
-    // The server may be on another node, or have no task now.
-    let declared = order.needs_redis_log.then(|| staged.clone());
-    blocking(move || {
-        let servers = Server::all_in(&users)?;
-        let dirs = servers.iter().filter(|it| it.has_log).filter_map(|it| Some(staged.join(it.part_of(&name)?)));
-        if !dirs.chain(declared).any(|dir| has_only_dump(&dir)) {
-            return Ok(());
-        }
-        Err(Error::permanent(format!(
-            "the new files of {name} have a dump of Redis and no append-only file, so its server would start empty; turn `appendonly` \
-             off first, and then see \"Turn on the append-only file\" in docs/backups.md"
-        )))
-    })
-    .await
+const ADD_LOG: &str = "add `--appendonly yes` with --force";
+
+/// The files that a server looks for. A running one shows the settings of its config file, and a spec those of the next task.
+#[derive(Debug)]
+struct Expectation {
+    /// Its directory, as a part of the volume.
+    part: PathBuf,
+    reads_log: bool,
+    /// One of these is the name of its dump. A running server that has never saved does not show that.
+    dump_names: Vec<OsString>,
+    starts: bool,
 }
 
-/// Fails if a running server reads only a dump, and the files in `staged` have none next to their append-only file. Warns of an older one.
-pub(super) async fn check_log_is_read(job: &Job<'_>, name: &str, staged: &Path) -> Result<(), Error> {
+impl Expectation {
+    fn of_running(server: &Server<'_>, name: &str) -> Option<Self> {
+        let part = server.part_of(name)?;
+        Some(Self { part, reads_log: server.has_log, dump_names: dump_names(&server.dir()), starts: true })
+    }
+
+    fn of_next(server: &NextServer) -> Option<Self> {
+        Some(Self {
+            reads_log: redis::reads_log(&server.spec)?,
+            part: server.part_of(redis::dir(&server.spec))?,
+            dump_names: Vec::from_iter(redis::dump_name(&server.spec).map(OsString::from)),
+            starts: server.starts(),
+        })
+    }
+
+    /// Finds the keys in `staged` that a server which reads only its dump would start without.
+    fn find_unread(&self, name: &str, staged: &Path) -> io::Result<Option<Mismatch>> {
+        let dir = staged.join(&self.part);
+        if dump_bytes(&dir).is_none() && has_newer_log(&dir) {
+            let problem = format!(
+                "the new files of {name} have an append-only file of Redis and no dump, so its server would start empty"
+            );
+            return Ok(Some(Mismatch { problem, change: ADD_LOG, starts: self.starts }));
+        }
+        let is_found = self.dump_names.iter().any(|file| dir.join(file).exists());
+        let Some(place) = self.dump_names.first().filter(|_| !is_found).map(|file| self.part.join(file)) else {
+            return Ok(None);
+        };
+        let is_dump = |entry: &DirEntry| Ok(entry.path().extension().is_some_and(|it| it == "rdb"));
+        Ok(file_search::find(staged, is_dump)?.map(|other| Mismatch {
+            problem: format!(
+                "Redis reads {place:?} in {name}, and the new files have only {other:?}, so it would start empty"
+            ),
+            change: "change its settings, unless you can give the dump that path",
+            starts: self.starts,
+        }))
+    }
+}
+
+/// Fails if a server would start without the keys of the files in `staged`. Warns if it would get older ones.
+pub(super) async fn check_are_read(job: &Job<'_>, next: &[NextServer], name: &str, staged: &Path) -> Result<(), Error> {
     let users = job.machine.volumes().users_of(name).await?;
+    let declared = Vec::from_iter(next.iter().filter_map(Expectation::of_next));
     let (volume, staged) = (name.to_owned(), staged.to_owned());
-    let has_dump = blocking(move || {
-        let servers = Server::all_in(&users)?;
-        let mut dirs = servers.iter().filter(|it| !it.has_log).filter_map(|it| Some(staged.join(it.part_of(&volume)?)));
-        Ok(dirs.find(|dir| has_newer_log(dir)).map(|dir| dump_bytes(&dir).is_some()))
-    });
-    let remedy = "scale its service to 0, repeat this command, and add `--appendonly yes` with --force";
-    match has_dump.await? {
-        None => {}
-        Some(true) => job.warn(&format!(
-            "Redis reads only the dump in the new files of {name}, and their append-only file is newer; to get its writes, {remedy}"
-        )),
-        Some(false) => {
+    let (mismatch, has_unread_log) = blocking(move || {
+        let running = Server::all_in(&users)?.into_iter().filter_map(|it| Expectation::of_running(&it, &volume));
+        let (with_log, without): (Vec<_>, Vec<_>) = running.chain(declared).partition(|it| it.reads_log);
+        if with_log.iter().any(|it| has_only_dump(&staged.join(&it.part))) {
             return Err(Error::permanent(format!(
-                "the new files of {name} have an append-only file of Redis and no dump, so its server would start empty; {remedy}"
+                "the new files of {volume} have a dump of Redis and no append-only file, so its server would start empty; turn \
+                 `appendonly` off first, and then see \"Turn on the append-only file\" in docs/backups.md"
             )));
         }
+        let mismatch = without.iter().find_map(|it| it.find_unread(&volume, &staged).transpose()).transpose()?;
+        Ok((mismatch, without.iter().any(|it| has_newer_log(&staged.join(&it.part)))))
+    })
+    .await?;
+    if let Some(mismatch) = mismatch {
+        return mismatch.report(job);
+    }
+    if has_unread_log {
+        job.warn(&format!(
+            "Redis reads only the dump in the new files of {name}, and their append-only file is newer; to get its writes, scale \
+             its service to 0, repeat this command, and {ADD_LOG}"
+        ));
     }
     Ok(())
-}
-
-/// Fails if a running server reads only its dump, and the files in `staged` have one under another name, or in another directory.
-pub(super) async fn check_dump_is_found(machine: &Machine, name: &str, staged: &Path) -> Result<(), Error> {
-    let users = machine.volumes().users_of(name).await?;
-    let (name, staged) = (name.to_owned(), staged.to_owned());
-    blocking(move || {
-        for server in Server::all_in(&users)?.iter().filter(|it| !it.has_log) {
-            let Some(part) = server.part_of(&name) else { continue };
-            let places = Vec::from_iter(dump_names(&server.dir()).into_iter().map(|file| part.join(file)));
-            // A server that has never saved does not show the name that it expects.
-            let Some(place) = places.first() else { continue };
-            if places.iter().any(|place| staged.join(place).exists()) {
-                continue;
-            }
-            let is_dump = |entry: &DirEntry| Ok(entry.path().extension().is_some_and(|it| it == "rdb"));
-            if let Some(other) = file_search::find(&staged, is_dump)? {
-                return Err(Error::permanent(format!(
-                    "Redis reads {place:?} in {name}, and the new files have only {other:?}, so it would start empty; give the dump \
-                     that path, or scale the service to 0, repeat this command, and change its settings"
-                )));
-            }
-        }
-        Ok(())
-    })
-    .await
 }
 
 /// Fails if the disk of `staged` cannot take a second dump. Redis writes that before it deletes the first.

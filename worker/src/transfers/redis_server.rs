@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use goat_core::model::{ServiceSpec, redis};
 use goat_tree_copy::Tree;
 use procfs::FromRead;
 use procfs::process::Status;
@@ -28,7 +29,7 @@ pub(super) struct Server<'a> {
     /// Its directory in `/proc`.
     process: PathBuf,
     pub container: &'a VolumeUser,
-    /// Whether it has an append-only file. The next server reads that in place of the dump.
+    /// Whether it writes an append-only file.
     pub has_log: bool,
 }
 
@@ -48,6 +49,12 @@ impl<'a> Server<'a> {
     fn read(process: PathBuf, container: &'a VolumeUser) -> Option<Self> {
         let has_log = writes_log(&process)?;
         Some(Self { process, container, has_log })
+    }
+
+    /// Whether the next server with the same command reads an append-only file. `config set` does not change that.
+    pub fn next_reads_log(&self) -> bool {
+        let spec = ServiceSpec { args: vec![self.container.command.clone()], ..ServiceSpec::default() };
+        redis::reads_log(&spec).unwrap_or(self.has_log)
     }
 
     /// Returns the directory of its files, as a path that ends with the server.
@@ -127,12 +134,22 @@ fn create_file_as(dir: &File, status: &Status) -> Result<(), Errno> {
 }
 
 /// Fails if a server could not write the dump that it makes as it stops. It would go on serving until it is killed.
+/// Also fails if the next one would read an old append-only file.
 pub(super) async fn check_can_save(name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     let name = name.to_owned();
     let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
     blocking(move || {
-        for server in Server::all_in(&writers)?.iter().filter(|it| !it.has_log && it.part_of(&name).is_some()) {
-            if let Some(obstacle) = server.obstacle() {
+        for server in Server::all_in(&writers)?.iter().filter(|it| it.part_of(&name).is_some()) {
+            if server.next_reads_log() && !server.has_log {
+                return Err(Error::permanent(format!(
+                    "Redis in {} has stopped writing the append-only file that its command names, so the next task would lack the \
+                     keys since then; run `redis-cli config set appendonly yes` in the task, or remove the option",
+                    server.container.name
+                )));
+            }
+            if !server.next_reads_log()
+                && let Some(obstacle) = server.obstacle()
+            {
                 return Err(Error::permanent(format!(
                     "Redis in {} could not save its keys as it stops: {obstacle}, or scale its service to 0 to give up the keys \
                      since its last save",

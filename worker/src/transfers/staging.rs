@@ -25,6 +25,7 @@ use tracing::{info, warn};
 
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
+use super::next_servers::NextServer;
 use super::{file_search, image_volumes, mapped_owners, postgres_files, redis_files, stopped_tasks, unsaved_keys};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
@@ -158,11 +159,10 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
     job.machine.redis_dumps.set(name, Vec::new());
     let staged = Staged::open(job, 0).await?;
     mapped_owners::check(job, name, &staged.dir).await?;
-    redis_files::check_are_read(job.machine, order, name, &staged.dir).await?;
+    let next = NextServer::all_of(job, order).await?;
+    redis_files::check_are_read(job, &next, name, &staged.dir).await?;
+    postgres_files::check_are_read(job, &next, name, &staged.dir).await?;
     if job.machine.volumes().find_volume(name).await?.is_some() {
-        redis_files::check_log_is_read(job, name, &staged.dir).await?;
-        redis_files::check_dump_is_found(job.machine, name, &staged.dir).await?;
-        postgres_files::check_are_read(job.machine, name, &staged.dir).await?;
         staged.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;
         // A container may have started while the files arrived.

@@ -8,13 +8,22 @@ use super::redis_server::Server;
 use crate::redis_directory::dump_time;
 use crate::runtime::VolumeUser;
 
-/// Returns the dumps of the servers without an append-only file that these containers run in a volume.
+/// Returns the dumps from which the servers that these containers run in a volume will start again.
 pub(super) async fn dumps_in(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Vec<Dump>, Error> {
+    dumps_of(machine, name, users, |server| !server.next_reads_log()).await
+}
+
+async fn dumps_of(
+    machine: &Machine,
+    name: &str,
+    users: &[VolumeUser],
+    is_wanted: fn(&Server<'_>) -> bool,
+) -> Result<Vec<Dump>, Error> {
     let Some(root) = machine.files_of(name).await? else { return Ok(Vec::new()) };
     let name = name.to_owned();
     let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
     blocking(move || {
-        let servers = Server::all_in(&writers)?.into_iter().filter(|server| !server.has_log);
+        let servers = Server::all_in(&writers)?.into_iter().filter(is_wanted);
         let dumps = servers.filter_map(|server| {
             let dir = root.join(server.part_of(&name)?);
             Some(Dump { container: server.container.name.clone(), saved_at: dump_time(&dir), dir })
@@ -26,7 +35,7 @@ pub(super) async fn dumps_in(machine: &Machine, name: &str, users: &[VolumeUser]
 
 /// Warns that a pause leaves the newest keys in memory.
 pub(super) async fn warn_of_pause(job: &Job<'_>, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
-    for dump in dumps_in(job.machine, name, users).await? {
+    for dump in dumps_of(job.machine, name, users, |server| !server.has_log).await? {
         job.warn(&format!(
             "Redis in {} has no append-only file, so a backup with --pause lacks {}; use --stop",
             dump.container,

@@ -139,6 +139,10 @@ impl VolumeData for FakeRuntime {
         Ok(Vec::new())
     }
 
+    async fn image_defaults(&self, _: &str) -> Result<Option<goat_worker::runtime::ImageDefaults>, Error> {
+        Ok(None)
+    }
+
     async fn added_paths(&self, _container_id: &str) -> Result<Vec<PathBuf>, Error> {
         Ok(Vec::new())
     }

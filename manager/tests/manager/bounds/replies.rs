@@ -165,6 +165,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
             "lives",
             "phase",
             "problem",
+            "servers",
             "spared_volumes",
             "marked_volumes",
             "stopped_tasks",

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bollard::models::{
     ChangeType, ContainerSummary, ContainerSummaryStateEnum, MountPoint, Volume, VolumeCreateRequest,
 };
+use bollard::query_parameters::InspectImageOptions;
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{fill, inspect, labels};
@@ -15,7 +16,7 @@ use super::daemon::error::into_exec_error;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::daemon::{inspect_volume, list_containers};
 use super::{DockerRuntime, mounted_paths, pauses, pins, volume_records, volumes};
-use crate::runtime::{ContainerMount, Error, LocalVolume, VolumeData, VolumeUser};
+use crate::runtime::{ContainerMount, Error, ImageDefaults, LocalVolume, VolumeData, VolumeUser};
 
 /// Time after which paths are compared without their links, since one may be on a server that hangs.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,6 +104,7 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
     VolumeUser {
         container_id: container.id.unwrap_or_default(),
         name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
+        command: container.command.unwrap_or_default(),
         task: own.as_ref().and_then(labels::read_task),
         can_write: false,
         is_by_path: false,
@@ -214,6 +216,21 @@ impl VolumeData for DockerRuntime {
     async fn mounts_of(&self, container_id: &str, name: &str, dir: &Path) -> Result<Vec<ContainerMount>, Error> {
         let inspected = call_if_exists(timeouts::INSPECT, self.client()?.inspect_container(container_id, None)).await?;
         Ok(inspected.map(|container| mounted_paths::of_container(container, name, dir)).unwrap_or_default())
+    }
+
+    async fn image_defaults(&self, reference: &str) -> Result<Option<ImageDefaults>, Error> {
+        let inspected =
+            call_if_exists(timeouts::INSPECT, self.client()?.inspect_image(reference, None::<InspectImageOptions>))
+                .await?;
+        Ok(inspected.and_then(|image| image.config).map(|config| {
+            let pairs = config.env.iter().flatten().filter_map(|pair| pair.split_once('='));
+            ImageDefaults {
+                env: pairs.map(|(key, value)| (key.into(), value.into())).collect(),
+                entrypoint: config.entrypoint.unwrap_or_default(),
+                command: config.cmd.unwrap_or_default(),
+                workdir: config.working_dir.unwrap_or_default(),
+            }
+        }))
     }
 
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error> {

@@ -1,14 +1,13 @@
 //! Sends a worker the orders of its transfers, and proposes what follows from its reports. `goat_core::volumes::transfers` decides.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
 use goat_core::model::backup::VolumeBackups;
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::volume::may_be_named;
-use goat_core::model::{LifeId, Mode, NodeId, PullPolicy, TaskState, Volume, redis};
+use goat_core::model::{LifeId, Mode, Mount, NodeId, PullPolicy, ServiceSpec, TaskState, Volume, postgres};
 use goat_core::state::State;
 use goat_core::state::command::Action;
 use goat_core::volumes::groups::slots_moving;
@@ -168,13 +167,30 @@ fn restore_order(state: &State, backup: &BackupReference, environment: Vec<Strin
     }
 }
 
-fn needs_redis_log(state: &State, name: &str) -> bool {
-    let mut specs =
-        state.services_mounting(name).filter(|it| !it.removed).map(|it| &*it.spec).filter(|spec| redis::has_log(spec));
-    specs.any(|spec| {
-        let mut whole = spec.mounts.iter().filter(|mount| mount.subpath.is_empty() && may_be_named(mount, spec, name));
-        whole.any(|mount| redis::dir(spec) == Path::new(&mount.target))
-    })
+/// Describes the services that will open the new files of a volume. See `TransferOrder.servers`.
+fn servers(state: &State, name: &str) -> Vec<v1::ServiceSpec> {
+    let describe = |spec: &ServiceSpec| {
+        let resolve = |mount: &Mount| {
+            let is_written = !mount.read_only && may_be_named(mount, spec, name);
+            Mount { source: if is_written { name.into() } else { String::new() }, volume: None, ..mount.clone() }
+        };
+        let directory = spec.env.get_key_value(postgres::DIRECTORY_VARIABLE);
+        let mut server = ServiceSpec {
+            name: spec.name.clone(),
+            image: spec.image_reference().into_owned(),
+            mode: spec.mode,
+            command: spec.command.clone(),
+            args: spec.args.clone(),
+            env: directory.into_iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
+            mounts: spec.mounts.iter().map(resolve).collect(),
+            ..ServiceSpec::default()
+        };
+        server.container.workdir.clone_from(&spec.container.workdir);
+        server
+    };
+    let services = state.services_mounting(name).filter(|it| !it.removed && !it.spec.runs_once());
+    let described = services.map(|it| describe(&it.spec));
+    described.filter(|spec| spec.mounts.iter().any(|mount| mount.source == name)).map(Into::into).collect()
 }
 
 fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
@@ -228,7 +244,7 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     }
     if matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }) {
         order.subpaths = subpaths(&state, &row.volumes[0]);
-        order.needs_redis_log = needs_redis_log(&state, &row.volumes[0]);
+        order.servers = servers(&state, &row.volumes[0]);
     }
     order.work = Some(match &row.work {
         TransferWork::Import { overwrites } => {

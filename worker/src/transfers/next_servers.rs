@@ -1,0 +1,82 @@
+//! The services that will open the files of a restore or an import. They may have no task on this node, or none at all.
+
+use std::path::{Path, PathBuf};
+
+use goat_core::model::{Mode, ServiceSpec};
+use goat_proto::v1::TransferOrder;
+
+use super::job::{Error, Job};
+use crate::runtime::ImageDefaults;
+
+#[derive(Debug, Clone)]
+pub(super) struct NextServer {
+    /// With the settings of its image, if the node has that.
+    pub spec: ServiceSpec,
+}
+
+impl NextServer {
+    pub async fn all_of(job: &Job<'_>, order: &TransferOrder) -> Result<Vec<Self>, Error> {
+        let mut servers = Vec::new();
+        for spec in order.servers.iter().filter_map(|wire| ServiceSpec::try_from(wire.clone()).ok()) {
+            let image = job.machine.volumes().image_defaults(&spec.image).await?;
+            servers.push(Self::new(spec, image.unwrap_or_default()));
+        }
+        Ok(servers)
+    }
+
+    /// Combines them as Docker does: an entrypoint of the spec also drops the command of the image.
+    pub fn new(mut spec: ServiceSpec, image: ImageDefaults) -> Self {
+        if spec.command.is_empty() {
+            spec.command = image.entrypoint;
+            if spec.args.is_empty() {
+                spec.args = image.command;
+            } else if spec.args[0].starts_with('-') && !spec.command.is_empty() {
+                // The entrypoints of the official images then add their program.
+                spec.command.extend(image.command.into_iter().take(1));
+            }
+        }
+        if spec.container.workdir.is_empty() {
+            spec.container.workdir = image.workdir;
+        }
+        for (key, value) in image.env {
+            spec.env.entry(key).or_insert(value);
+        }
+        Self { spec }
+    }
+
+    /// Whether a task starts right after the transfer. Otherwise the user can still change its settings.
+    pub fn starts(&self) -> bool {
+        self.spec.mode != Mode::Replicated { replicas: 0 }
+    }
+
+    /// Returns a directory of the container as a part of the transfer's volume. `None` for another place.
+    pub fn part_of(&self, dir: &Path) -> Option<PathBuf> {
+        let above = self.spec.mounts.iter().filter_map(|mount| Some((mount, dir.strip_prefix(&mount.target).ok()?)));
+        let (mount, rest) = above.min_by_key(|(_, rest)| rest.as_os_str().len())?;
+        (!mount.source.is_empty()).then(|| Path::new(&mount.subpath).components().chain(rest.components()).collect())
+    }
+}
+
+/// Why a server would not have the data of the new files.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mismatch {
+    pub problem: String,
+    /// What the user can do once the service has no replicas, and the files are in place.
+    pub change: &'static str,
+    /// See [`NextServer::starts`].
+    pub starts: bool,
+}
+
+impl Mismatch {
+    /// Fails if the server would start with it.
+    pub fn report(&self, job: &Job<'_>) -> Result<(), Error> {
+        let Self { problem, change, starts } = self;
+        if *starts {
+            return Err(Error::permanent(format!(
+                "{problem}; scale its service to 0, repeat this command, and {change}"
+            )));
+        }
+        job.warn(&format!("{problem}; before you scale its service up, {change}"));
+        Ok(())
+    }
+}
