@@ -5,7 +5,7 @@
 //! | --- | --- | --- |
 //! | a writable volume or path that the cluster has recorded, or a volume on a server | anything else | needs `--force` |
 //! | such data, with the files of PostgreSQL | another `PGDATA` | needs `--force` |
-//! | such data, with the dump of Redis | `--appendonly yes` | needs `--force` |
+//! | such data, with the dump of Redis | `--appendonly yes`; another `--dir` or `--dbfilename` | needs `--force` |
 //! | such data, read-only | a volume that does not exist; sent files in place of a volume | needs `--force` |
 //! | such data, read-only | another subpath | a warning |
 //! | such data | a new volume, a writable path or a server below it, which hides a part | needs `--force` |

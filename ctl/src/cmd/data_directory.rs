@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use goat_core::model::postgres::DIRECTORY_VARIABLE as VARIABLE;
 use goat_core::model::{Mount, ServiceSpec, redis};
 
-const VARIABLE: &str = "PGDATA";
 /// The official images keep their data below this: in `data`, and from version 18 on in `VERSION/docker`.
 const HOME: &str = "/var/lib/postgresql";
 
@@ -15,6 +15,8 @@ pub enum Setting {
     RedisLog,
     /// Without its append-only file, Redis reads a dump that it has never saved.
     RedisDump,
+    /// Redis looks for its files in another directory, or for a dump with another name.
+    RedisPath,
 }
 
 impl Setting {
@@ -22,6 +24,10 @@ impl Setting {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::PostgresDirectory => "to keep the data, leave the variable as it was",
+            Self::RedisPath => {
+                "to keep the keys, leave the option as it was; or scale the service to 0, import its files at the new path, and \
+                 add --force"
+            }
             Self::RedisLog => {
                 "to keep the keys of the running server, run `redis-cli config set appendonly yes` in the task, wait until \
                  `redis-cli info persistence` has aof_enabled:1 and aof_rewrite_in_progress:0, and add --force"
@@ -47,7 +53,18 @@ pub fn change(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Optio
             "`--appendonly yes`, with which Redis ignores its dump.rdb, and may start empty".into(),
         ));
     }
+    if is_redis_dir && redis::is_server(before) && redis::is_server(after) && has_other_path(before, after) {
+        let text =
+            format!("another path for the files of Redis, {:?}, where it may start empty", redis::dump_path(after));
+        return Some((Setting::RedisPath, text));
+    }
     Some((Setting::PostgresDirectory, other_directory(mount, before, after)?))
+}
+
+/// The name of its dump does not matter to a Redis that reads an append-only file.
+fn has_other_path(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    redis::dir(before) != redis::dir(after)
+        || (!redis::has_log(after) && redis::dump_path(before) != redis::dump_path(after))
 }
 
 /// Describes the directory that PostgreSQL gets in place of one in this mount; `None` if that stays, or may stay.
@@ -74,6 +91,7 @@ pub fn is_same(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     one.mounts == other.mounts
         && one.env.get(VARIABLE) == other.env.get(VARIABLE)
         && redis::has_log(one) == redis::has_log(other)
+        && redis::dump_path(one) == redis::dump_path(other)
 }
 
 #[cfg(test)]
@@ -92,6 +110,11 @@ mod tests {
             ("--appendonly yes --save ''", "redis-server", true),
             ("--save --appendonly yes", "--save 60 1", true),
             ("--save 60 1 --appendonly yes", "--save ''", false),
+            ("redis-server", "redis-server --dir /data/keys", true),
+            ("redis-server", "redis-server --dir /data/", false),
+            ("redis-server --dbfilename keys.rdb", "redis-server", true),
+            ("redis-server --appendonly yes", "redis-server --appendonly yes --dbfilename keys.rdb", false),
+            ("archiver --dir /data", "archiver --dir /data/new", false),
             ("--dir /other", "--dir /other --appendonly yes", false),
         ] {
             assert_eq!(change(&mount, &spec(old), &spec(new)).is_some(), is_change, "{old} {new}");

@@ -50,7 +50,8 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
     let mut risks = Vec::new();
     for change in changed_mounts::compare(&current.spec, &target.spec, &known) {
         if change.needs_consent && current.is_completed() {
-            let remedy = change.setting.filter(|it| *it != Setting::PostgresDirectory).map(Setting::remedy);
+            let remedy =
+                change.setting.filter(|it| matches!(it, Setting::RedisLog | Setting::RedisDump)).map(Setting::remedy);
             risks.push(remedy.map_or_else(|| change.to_string(), |remedy| format!("{change}; {remedy}")));
         } else {
             print_stderr(&format!("warning: {change}"));

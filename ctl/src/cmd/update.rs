@@ -262,7 +262,7 @@ async fn warn_about_mounts(context: &CommandContext, before: &Service, after: &S
             Some(Setting::RedisDump) => {
                 "the append-only file stays; to read it again, scale the service to 0, and then add the option".into()
             }
-            Some(Setting::PostgresDirectory) | None => {
+            Some(Setting::PostgresDirectory | Setting::RedisPath) | None => {
                 format!("the earlier data stays, and `goatctl service rollback {} --force` mounts it again", after.name)
             }
         };
