@@ -37,7 +37,7 @@ pub struct MountedVolume {
     pub is_anonymous: bool,
 }
 
-/// What an image gives the containers whose specs do not say otherwise.
+/// The settings that an image gives the containers whose specs do not say otherwise.
 #[derive(Debug, Clone, Default)]
 pub struct ImageDefaults {
     pub entrypoint: Vec<String>,

@@ -57,11 +57,11 @@ impl NextServer {
     }
 }
 
-/// Why a server would not have the data of the new files.
+/// The reason why a server would not have the data of the new files.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mismatch {
     pub problem: String,
-    /// What the user can do once the service has no replicas, and the files are in place.
+    /// The remedy once the service has no replicas, and the files are in place.
     pub change: &'static str,
     /// See [`NextServer::starts`].
     pub starts: bool,

@@ -31,7 +31,7 @@ fn data_dirs(root: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-/// What a server expects in its directory.
+/// The files that a server expects in its directory.
 #[derive(Debug)]
 struct Expectation {
     major_version: Option<String>,
