@@ -27,7 +27,7 @@ pub(super) fn readiness(state: &State, service: &Service, successor: &Task, now_
     let is_loading = || state.predecessor_of(successor).is_some_and(|incumbent| load_in(state, incumbent).is_some());
     match successor.state {
         _ if !state.can_take_over(successor) => Readiness::NotReady,
-        TaskState::Complete if !is_finished(service, successor) => Readiness::NotReady,
+        TaskState::Complete if !is_finished(state, service, successor) => Readiness::NotReady,
         TaskState::Starting | TaskState::Running if is_loading() => Readiness::NotReady,
         TaskState::Running if !successor.is_held() => {
             let since_ms = successor.running_since_ms.unwrap_or(now_ms);

@@ -19,8 +19,6 @@ const IMAGE_DELAY_MS: u64 = 30_000;
 const IMAGE_MAX_DELAY_MS: u64 = 600_000;
 /// Consecutive failures up to which a conflict on a node is taken as a reason to try another, not as a failure of the service.
 const CONFLICT_ATTEMPTS: u32 = 5;
-/// Restarts after a transfer for which `max_attempts` does not hold. With their delays they take about two minutes.
-const ATTEMPTS_AFTER_TRANSFER: u32 = 8;
 
 /// The decision for a slot whose task has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,18 +59,23 @@ pub fn decide_restart(policy: &RestartPolicy, ended: &Task, random: u64) -> Rest
     };
     let was_stable = ended.ran_ms().is_some_and(|ran_ms| ran_ms >= policy.stable_after_ms);
     let failures = if was_stable { 1 } else { ended.failures.saturating_add(1) };
-    // A transfer starts its tasks together, so one that has served before may only lack its database.
-    let is_resuming = ended.cause == Cause::Transfer && ended.run == 0 && !was_stable;
-    if should_restart && is_resuming && policy.max_attempts.is_some() && failures <= ATTEMPTS_AFTER_TRANSFER {
-        let usual_ms = backoff_ms(&RestartPolicy::default(), failures, random);
-        let wait_ms = class.wait_ms(policy, failures, random).max(usual_ms);
-        return RestartDecision::Restart { wait_ms, failures, cause: Cause::Transfer };
-    }
     if !should_restart || (!must_retry && policy.max_attempts.is_some_and(|max| failures > max)) {
         return RestartDecision::Leave;
     }
     let cause = if ended.was_unhealthy() { Cause::Health } else { Cause::Exit };
     RestartDecision::Restart { wait_ms: class.wait_ms(policy, failures, random), failures, cause }
+}
+
+/// Like [`decide_restart`], for a service that is no job. `max_attempts` does not hold while a transfer may be the cause.
+pub(super) fn decide_in_service(state: &State, service: &Service, ended: &Task, random: u64) -> RestartDecision {
+    let policy = &service.spec.restart;
+    if policy.max_attempts.is_none() || !state.may_lack_server(&service.spec, ended) {
+        return decide_restart(policy, ended, random);
+    }
+    // Without a limit, a policy that has no delay would restart its task all the time.
+    let usual = RestartPolicy::default();
+    let (delay_ms, max_delay_ms) = (policy.delay_ms.max(usual.delay_ms), policy.max_delay_ms.max(usual.delay_ms));
+    decide_restart(&RestartPolicy { max_attempts: None, delay_ms, max_delay_ms, ..policy.clone() }, ended, random)
 }
 
 /// Whether the task has ended because a user stopped it, and the policy then leaves its slot empty.
@@ -164,9 +167,8 @@ pub(super) fn is_first_conflict_on_node(state: &State, task: &Task) -> bool {
 }
 
 /// Whether a task has ended and will not be followed by another.
-pub(super) fn is_finished(service: &Service, ended: &Task) -> bool {
-    ended.spec_version == service.spec_version
-        && decide_restart(&service.spec.restart, ended, 0) == RestartDecision::Leave
+pub(super) fn is_finished(state: &State, service: &Service, ended: &Task) -> bool {
+    ended.spec_version == service.spec_version && decide_in_service(state, service, ended, 0) == RestartDecision::Leave
 }
 
 pub(super) fn failure_text(state: &State, service: &Service, task: &Task) -> String {

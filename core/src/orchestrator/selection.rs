@@ -110,8 +110,8 @@ fn surplus_slot(state: &State, service: &Service, slot: u32, now_ms: u64) -> Opt
         true if task.spec_version != service.spec_version && state.open_revision(service.id).is_some() => {
             task.desired != Desired::Removed
         }
-        true => task.desired != Desired::Removed && (!has_ended || is_finished(service, task)),
-        false => task.desired == Desired::Running && (!has_ended || is_finished(service, task)),
+        true => task.desired != Desired::Removed && (!has_ended || is_finished(state, service, task)),
+        false => task.desired == Desired::Running && (!has_ended || is_finished(state, service, task)),
     };
     can_stay.then(|| rank_task(state, service, slot, task, now_ms))
 }
@@ -154,7 +154,7 @@ fn rank_task(state: &State, service: &Service, slot: u32, task: &Task, now_ms: u
         TaskState::Running if is_stable() => SlotPriority::Stable,
         TaskState::Running => SlotPriority::Unstable,
         TaskState::Assigned | TaskState::Preparing | TaskState::Starting => SlotPriority::Starting,
-        TaskState::Complete if is_finished(service, task) => SlotPriority::Done,
+        TaskState::Complete if is_finished(state, service, task) => SlotPriority::Done,
         _ => SlotPriority::Waiting,
     };
     let node = task.node.filter(|_| !task.state.is_terminal());

@@ -8,7 +8,7 @@ use super::drain::{self, EvictionReason};
 use super::job;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION};
 use super::queue::SlotQueue;
-use super::restart::{RestartDecision, decide_restart};
+use super::restart::{RestartDecision, decide_in_service};
 use super::run_slots::{decide_in_job, is_of_active_run};
 use super::selection::{Selection, SlotDemand, demand};
 use super::update::{self, kept_spec_version, spec_version_before_pause};
@@ -197,7 +197,7 @@ fn plan_replacement(builder: &mut PlanBuilder<'_>, service: &Service, newest: &T
         None if newest.spec_version != service.spec_version && kept_spec_version.is_none() => {
             RestartDecision::Restart { wait_ms: 0, failures: 0, cause: Cause::Update }
         }
-        _ => decide_restart(&service.spec.restart, newest, id.bits()),
+        _ => decide_in_service(builder.state, service, newest, id.bits()),
     };
     let RestartDecision::Restart { wait_ms, failures, cause } = decision else {
         return;

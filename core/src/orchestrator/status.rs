@@ -242,7 +242,7 @@ fn slot_status(state: &State, service: &Service, task: &Task, failures: u32) -> 
         _ => {}
     }
     match task.state {
-        ended if ended.is_terminal() && run.is_none() && is_finished(service, task) => match ended {
+        ended if ended.is_terminal() && run.is_none() && is_finished(state, service, task) => match ended {
             _ if was_stopped_by_user(&service.spec.restart, task) => SlotStatus::Stopped,
             TaskState::Complete => SlotStatus::Completed,
             _ => SlotStatus::Failed,

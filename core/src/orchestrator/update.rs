@@ -11,7 +11,7 @@
 use super::handover::{self, Readiness};
 use super::job::spec_version_of_run;
 use super::plan_builder::{PlanBuilder, SLOTS_PER_EVALUATION, wake_for_service};
-use super::restart::{RestartDecision, decide_restart, is_finished, was_stopped_by_user};
+use super::restart::{RestartDecision, decide_in_service, is_finished, was_stopped_by_user};
 use super::update_failure;
 use crate::model::{
     Availability, Cause, Desired, FailureAction, Mode, Node, NodeState, Revision, Task, TaskState, UpdateOrder,
@@ -59,7 +59,7 @@ fn is_worth_keeping(state: &State, service: &Service, task: &Task) -> bool {
     // A rollback to a spec that has worked may fail because nodes are missing.
     let has_failed = revisions().next_back().is_some_and(|last| last.state == UpdateState::Failed)
         && !revisions().any(|revision| revision.state == UpdateState::Completed);
-    let is_left = task.state.is_terminal() && decide_restart(&service.spec.restart, task, 0) == RestartDecision::Leave;
+    let is_left = task.state.is_terminal() && decide_in_service(state, service, task, 0) == RestartDecision::Leave;
     has_run && !is_left && !has_failed
 }
 
@@ -260,7 +260,7 @@ fn update_progress<'a>(builder: &PlanBuilder<'a>, service: &Service, monitor_ms:
             _ if should_run && is_outdated => progress.idle.push(task),
             _ if has_outdated_successor && successor.is_some() => progress.missing += 1,
             TaskState::Running if should_run => progress.add_running(state, task, monitor_ms, builder.now_ms),
-            TaskState::Complete if !is_outdated && is_finished(service, task) => {
+            TaskState::Complete if !is_outdated && is_finished(state, service, task) => {
                 progress.updated += 1;
                 progress.last_updated_ms = progress.last_updated_ms.max(task.finished_at_ms);
             }

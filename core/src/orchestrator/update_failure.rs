@@ -60,7 +60,7 @@ fn has_failed_update(state: &State, service: &Service, revision: &Revision, task
             FailureClass::Registry => task.failures >= REGISTRY_ATTEMPTS - 1,
             FailureClass::Node => false,
         },
-        TaskState::Complete => !is_finished(service, task),
+        TaskState::Complete => !is_finished(state, service, task),
         _ => false,
     };
     has_failed && task.ran_ms().is_none_or(|ran_ms| ran_ms < revision.policy(&service.spec).monitor_ms)
@@ -94,7 +94,7 @@ fn last_progress_ms(state: &State, service: &Service, policy: UpdatePolicy, now_
         let has_passed = task.ran_ms().map_or(at_ms <= now_ms, |ran_ms| ran_ms >= policy.monitor_ms);
         has_passed
             .then_some(at_ms)
-            .or(task.finished_at_ms.filter(|_| task.state == TaskState::Complete && is_finished(service, task)))
+            .or(task.finished_at_ms.filter(|_| task.state == TaskState::Complete && is_finished(state, service, task)))
     };
     let of_slot = |ids: &[_]| {
         let tasks = ids.iter().filter_map(|id| state.task(*id));

@@ -5,6 +5,7 @@ mod backups;
 mod failed_loads;
 mod failed_restores;
 mod former_rows;
+mod interruptions;
 pub(super) mod last_use;
 pub(super) mod reports;
 mod successors;

@@ -164,19 +164,33 @@ fn no_other_service_takes_the_port_of_a_stopped_task() {
 }
 
 #[test]
-fn few_restarts_last_longer_after_a_backup_but_not_for_ever() {
-    let mut spec = restarting(RestartCondition::OnFailure, mounting("data", 1));
-    spec.restart.max_attempts = Some(1);
-    let mut leader = scheduled(running(spec), BackupMethod::Stop);
-    follow_schedule(&mut leader, 1);
-    advance_to(&mut leader, TransferPhase::Done);
-    let mut failures = 0;
-    while failures < 20 && !leader.newest(DB, 1).state.is_terminal() {
-        leader.end_newest(DB, 1, TaskState::Failed);
-        leader.settle_after(80_000);
-        failures += 1;
+fn the_restarts_of_a_client_outlast_a_backup_of_its_stack_but_not_for_ever() {
+    let in_stack = |stack: &str, mut spec: ServiceSpec| {
+        spec.labels.insert(STACK_LABEL.into(), stack.into());
+        spec
+    };
+    for (stack, is_spared) in [("shop", true), ("other", false)] {
+        let mut leader = scheduled(running(in_stack("shop", mounting("data", 1))), BackupMethod::Stop);
+        let mut spec = restarting(RestartCondition::OnFailure, in_stack(stack, plain_spec("queue", 1)));
+        spec.restart.max_attempts = Some(1);
+        let queue = leader.start(2, spec);
+        let restarts = |leader: &mut Leader| {
+            leader.settle_after(10_000);
+            leader.end_newest(queue, 1, TaskState::Failed);
+            !leader.newest(queue, 1).state.is_terminal()
+        };
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Copying);
+        // The first task has been stable.
+        assert!(restarts(&mut leader));
+        assert_eq!(restarts(&mut leader), is_spared, "{stack}");
+        advance_to(&mut leader, TransferPhase::Done);
+        if is_spared {
+            assert!(restarts(&mut leader), "the database is still starting");
+            leader.settle_after(120_000);
+            assert!(!restarts(&mut leader));
+        }
     }
-    assert_eq!(failures, 9);
 }
 
 #[test]
