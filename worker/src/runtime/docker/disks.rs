@@ -101,6 +101,11 @@ pub(super) fn way_to_empty_start(request: &StartRequest) -> String {
     }
 }
 
+/// Like [`has_data`], for a path of the node.
+pub(super) fn has_path_data(path: &Path) -> Option<bool> {
+    has_data(path).map(|has_entries| has_entries && has_files(path))
+}
+
 /// Empty directories do not count: Docker and set-up scripts create them below a disk that is not mounted.
 fn has_files(path: &Path) -> bool {
     let Ok(entries) = std::fs::read_dir(path) else { return has_data(path) == Some(true) };

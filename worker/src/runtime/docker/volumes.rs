@@ -21,7 +21,7 @@ use super::container::{foreign, labels};
 use super::daemon::error::into_exec_error;
 use super::daemon::timeouts::{self, call_daemon, with_timeout};
 use super::daemon::{inspect_volume, list_containers};
-use super::disks::{Disks, way_to_empty_start};
+use super::disks::{Disks, has_path_data, way_to_empty_start};
 use super::volume_records::{self, has_data};
 use super::{DockerRuntime, compose_writers};
 use crate::runtime::Error;
@@ -109,7 +109,8 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
     for RequiredData { source, node, is_marked } in &request.required_data {
         let problem = if source.starts_with('/') {
             let path = source.clone();
-            if tokio::task::spawn_blocking(move || has_data(Path::new(&path))).await.ok().flatten() != Some(false) {
+            if tokio::task::spawn_blocking(move || has_path_data(Path::new(&path))).await.ok().flatten() != Some(false)
+            {
                 continue;
             }
             let way = way_to_empty_start(request);
@@ -346,7 +347,7 @@ async fn watch_paths(monitor: &VolumeMonitor, disks: &Arc<Disks>) {
                 let disks = disks.clone();
                 // The managers must go on knowing the data on a disk that is not mounted.
                 let examine =
-                    move || has_data(&path).filter(|has_data| *has_data || disks.missing_disk(&path).is_none());
+                    move || has_path_data(&path).filter(|has_data| *has_data || disks.missing_disk(&path).is_none());
                 let has_data = tokio::task::spawn_blocking(examine).await.ok().flatten();
                 let interval = if has_data == Some(false) { EMPTY_PATH_INTERVAL } else { USED_PATH_INTERVAL };
                 checked.insert(record, (has_data, Instant::now() + interval));
@@ -419,5 +420,14 @@ mod tests {
         assert_eq!([has_data(dir.path()), has_data(&file)], [Some(true), Some(false)]);
         std::fs::write(&file, "rows").expect("written");
         assert_eq!(has_data(&file), Some(true));
+    }
+
+    #[test]
+    fn the_empty_directories_of_a_path_are_no_data() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir_all(dir.path().join("db/logs")).expect("created");
+        assert_eq!(has_path_data(dir.path()), Some(false));
+        std::fs::write(dir.path().join("db/logs/first"), "").expect("written");
+        assert_eq!(has_path_data(dir.path()), Some(true));
     }
 }
