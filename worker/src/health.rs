@@ -17,7 +17,7 @@ use tracing::debug;
 use crate::runtime::Runtime;
 use crate::task::TaskMeta;
 
-pub use tracker::{HealthTracker, HealthTransition, ProbeOutcome};
+pub use tracker::{HealthTracker, HealthTransition, ProbeOutcome, with_patience};
 
 /// Probes one task.
 #[derive(Debug)]
@@ -67,8 +67,11 @@ impl HealthProber {
             let began_ms = self.age_ms + began.duration_since(self.since).as_millis() as u64;
             let transition = self.tracker.record(began_ms, outcome);
             self.next = began + Duration::from_millis(self.tracker.wait_ms(began_ms));
-            if let Some(transition) = transition {
-                return transition;
+            match transition {
+                // The next task would skip the rest of the scripts, and pass for healthy.
+                Some(HealthTransition::Failed { .. }) if self.target.is_initializing().await => self.tracker.forgive(),
+                Some(transition) => return transition,
+                None => {}
             }
         }
     }

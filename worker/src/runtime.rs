@@ -8,6 +8,7 @@ mod access;
 pub mod docker;
 pub(crate) mod fstab;
 pub(crate) mod host;
+pub(crate) mod init_scripts;
 pub(crate) mod mount_points;
 pub mod process;
 pub mod relay;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::model::text::truncated;
 use crate::model::volume::{self, may_be_named, split_path_record};
-use crate::model::{Desired, Mount, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
+use crate::model::{Desired, FailureReason, Mount, Node, NodeState, ServiceFile, ServiceSpec, Task, Volume};
 use crate::state::{Service, State};
 
 /// Maximum number of items in one message, and of messages.
@@ -245,4 +245,11 @@ pub(super) fn left_path_text(service: &str, path: &str, to: &Node) -> String {
         "{service} has data in the path {path:?}, which does not move; if {} has it too, mount it with consistency=shared",
         to.name
     )
+}
+
+/// Returns the failures in a row of a slot whose task may have been stopped while it still loaded its data. Otherwise 0.
+pub fn slow_starts(state: &State, task: &Task, spec: &ServiceSpec) -> u32 {
+    let previous = task.previous.and_then(|id| state.task(id));
+    let was_never_ready = previous.and_then(Task::failure_reason) == Some(FailureReason::NeverReady);
+    if was_never_ready && volume::has_exclusive_data(spec) { task.failures } else { 0 }
 }

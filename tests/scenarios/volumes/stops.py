@@ -599,3 +599,12 @@ def test_a_service_with_few_restarts_outlasts_the_start_of_its_database(cluster:
     cluster.attempt(*backup(directory, "--stop"))
     assert transfer(cluster, "phase") == "done"
     wait_until("the application serves again", (cluster.files("data") / "served").exists)
+
+
+def test_a_server_whose_data_has_outgrown_its_health_check_returns_after_a_backup(cluster: Cluster, directory: Path) -> None:
+    check = ["--health-cmd", "test -e /loaded", "--health-interval", "500ms", "--health-retries", 2, "--stop-grace", "0s"]
+    cluster.create_container_service("db", "[ ! -e /data/large ] || sleep 3; touch /loaded", "--mount", "data:/data", *check)
+    (cluster.files("data") / "large").touch()
+    cluster.attempt(*backup(directory, "--stop"))
+    assert transfer(cluster, "phase") == "done"
+    wait_until("the server is healthy", lambda: cluster.running("db"))

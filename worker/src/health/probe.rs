@@ -12,8 +12,9 @@ use goat_core::model::{HealthCheck, HealthProbe};
 use nix::errno::Errno;
 
 use super::ProbeOutcome;
+use crate::runtime::docker::find_process;
 use crate::runtime::relay::TaskAddress;
-use crate::runtime::{Error, ExecOutput, Runtime};
+use crate::runtime::{Error, ExecOutput, Runtime, init_scripts};
 use crate::task::TaskMeta;
 
 /// Maximum length of an error text; the beginning is kept.
@@ -42,6 +43,15 @@ impl ProbeTarget {
         self.runtime
             .volume_data()
             .is_some_and(|data| data.has_paused(self.meta.task) || data.is_loading(self.meta.task))
+    }
+
+    /// Whether the entrypoint of a database runs its init scripts. Their temporary server accepts no connection over TCP.
+    pub(super) async fn is_initializing(&self) -> bool {
+        let Some(data) = self.runtime.volume_data() else { return false };
+        let containers = data.task_containers().await.unwrap_or_default();
+        let Some(own) = containers.into_iter().find(|it| it.task == Some(self.meta.task)) else { return false };
+        let found = tokio::task::spawn_blocking(move || find_process(&own.container_id, init_scripts::is_initializing));
+        matches!(found.await, Ok(Ok(Some(_))))
     }
 
     pub(super) async fn probe(&mut self, check: &HealthCheck) -> ProbeOutcome {

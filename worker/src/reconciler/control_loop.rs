@@ -290,6 +290,7 @@ impl Reconciler {
             archive_servers: assignment.archive_servers.clone(),
             volume_lives: assignment.volume_lives.clone(),
             records_use: assignment.records_use,
+            slow_starts: assignment.slow_starts,
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),

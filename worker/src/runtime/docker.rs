@@ -52,7 +52,7 @@ use images::pulled_images;
 use images::registry_credentials::RegistryCredentials;
 
 pub(crate) use daemon::daemon_info::can_deadlock;
-pub use daemon::proc_scan::container_processes;
+pub use daemon::proc_scan::{container_processes, find_process};
 
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
+use crate::health::with_patience;
 use crate::reconciler::desired_action::{DesiredAction, StopRequest, wait_for_exit, wait_for_stop};
 use crate::reconciler::stages::Stage;
 use crate::runtime::{CreateOutcome, Error, Runtime};
@@ -255,6 +256,6 @@ async fn wait_for_release(is_held: &mut watch::Receiver<bool>) {
 }
 
 async fn create(runtime: &dyn Runtime, request: &mut StartRequest) -> Result<CreateOutcome, Error> {
-    request.meta.health = runtime.health_check(request).await?;
+    request.meta.health = runtime.health_check(request).await?.map(|check| with_patience(check, request.slow_starts));
     runtime.create(request).await
 }

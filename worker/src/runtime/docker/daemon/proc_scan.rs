@@ -141,6 +141,17 @@ pub fn container_processes(proc: &Path, mut each: impl FnMut(i32, &str)) -> io::
     result
 }
 
+/// Returns the directory in `/proc` of a wanted process of a container. Blocks.
+pub fn find_process(container_id: &str, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
+    let mut processes = Vec::new();
+    container_processes(Path::new("/proc"), |pid, container| {
+        if container_id == container {
+            processes.push(PathBuf::from(format!("/proc/{pid}")));
+        }
+    })?;
+    Ok(processes.into_iter().find(|process| is_wanted(process)))
+}
+
 /// Whether a process has ended since it was listed, or belongs to another user under `hidepid`.
 fn is_ended_or_hidden(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
