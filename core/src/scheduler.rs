@@ -20,7 +20,7 @@ use crate::model::{
 };
 use crate::state::command::NewTask;
 use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
-use companions::Follower;
+use companions::{Follower, PathSharers};
 use kept_room::KeptRoom;
 use score::TaskCounts;
 use shortlist::Shortlist;
@@ -343,6 +343,7 @@ impl<'a> Scheduler<'a> {
             with_data.extend(self.state.volumes().nodes_with(name));
             with_data.extend(self.new_volumes.get(name).into_iter().flat_map(|home| &home.nodes));
         }
+        let sharers = PathSharers::of(self.state, spec);
         let (nodes, seed) = (self.state.nodes().len(), self.seed ^ task.id.bits());
         let counts = TaskCounts::new(self.candidates.for_request(request), request);
         let fitting = self
@@ -360,6 +361,7 @@ impl<'a> Scheduler<'a> {
                 failures.weights.get(&node.id).copied().unwrap_or(0),
                 cannot_pull,
                 with_data.iter().position(|id| *id == node.id).unwrap_or(usize::MAX),
+                sharers.rank(candidate),
             );
             let cost =
                 if failures.tries_any { None } else { Some((score::cost(candidate, request, nodes), must_pull)) };

@@ -33,6 +33,12 @@ pub fn dump_name(spec: &ServiceSpec) -> Option<&str> {
     name.filter(|name| !name.contains('$'))
 }
 
+/// Returns the config file that the command gives the server, as an absolute path.
+pub fn config_file(spec: &ServiceSpec) -> Option<&str> {
+    let words = server_words(spec).unwrap_or_else(|| words(spec));
+    words.first().copied().filter(|word| word.starts_with('/') && word.ends_with(".conf"))
+}
+
 /// Whether the command starts a server whose settings are all among its words.
 fn has_all_settings(spec: &ServiceSpec) -> bool {
     server_words(spec).is_some_and(|words| {

@@ -312,6 +312,21 @@ pub fn path_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.mounts.iter().filter(move |mount| can_move && is_data_path(mount))
 }
 
+/// Returns a path of the nodes through which two services of a stack exchange data, unless a mount says that all nodes have that data.
+pub fn common_path<'a>(one: &'a ServiceSpec, other: &'a ServiceSpec) -> Option<&'a str> {
+    let written_for = |writer: &'a ServiceSpec, reader: &'a ServiceSpec| {
+        // A directory above the written one does not count, since monitors mount those.
+        let is_inside = |inner: &Mount, outer: &Mount| Path::new(&inner.source).starts_with(&outer.source);
+        let mut reading = path_mounts(writer).flat_map(|own| reader.mounts.iter().map(move |its| (own, its)));
+        reading.find(|(own, its)| !own.is_shared && !its.is_shared && is_inside(its, own)).map(|(own, _)| &*own.source)
+    };
+    let are_peers = one.stack().is_some() && one.stack() == other.stack() && one.name != other.name;
+    if !are_peers || [one, other].iter().any(|spec| spec.mode == Mode::Global) {
+        return None;
+    }
+    written_for(one, other).or_else(|| written_for(other, one))
+}
+
 /// Whether no other slot of the service has the same source for this mount.
 pub fn has_one_writer(mount: &Mount, spec: &ServiceSpec) -> bool {
     spec.replicas() <= 1 || is_of_one_slot(mount)

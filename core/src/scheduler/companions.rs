@@ -2,7 +2,7 @@
 //! those that join its own.
 
 use super::Candidate;
-use crate::model::{Cause, Mode, NodeId, Resources, ServiceSpec, Task, TaskState, volume};
+use crate::model::{Cause, Mode, NodeId, Resources, ServiceId, ServiceSpec, Task, TaskState, volume};
 use crate::state::{Service, State, VolumeHome, allows_node};
 
 /// Returns the first service of [`after`](crate::model::Placement::after) that holds up a task. Only the first task of a
@@ -42,6 +42,34 @@ fn has_completed(state: &State, service: &Service) -> bool {
 pub(super) fn has_owners(state: &State, candidate: &Candidate<'_>, spec: &ServiceSpec) -> bool {
     let has_task = |name| state.service_by_name(name).is_some_and(|owner| candidate.tasks_of(owner.id) > 0);
     spec.container.joined_services().all(|(_, name)| has_task(name))
+}
+
+/// The services with which the only replica of another one exchanges data through a path of their node.
+#[derive(Debug, Default)]
+pub(super) struct PathSharers {
+    services: Vec<ServiceId>,
+    /// The nodes on which one of them has completed, as a step does before its owner is placed.
+    earlier_nodes: Vec<NodeId>,
+}
+
+impl PathSharers {
+    pub(super) fn of(state: &State, spec: &ServiceSpec) -> Self {
+        let has_path = spec.mounts.iter().any(|mount| mount.source.starts_with('/'));
+        if !has_path || spec.stack().is_none() || spec.mode != (Mode::Replicated { replicas: 1 }) {
+            return Self::default();
+        }
+        let sharing = state.services().filter(|it| !it.removed && volume::common_path(spec, &it.spec).is_some());
+        let services: Vec<ServiceId> = sharing.map(|service| service.id).collect();
+        let completed =
+            services.iter().filter_map(|id| state.incumbent(*id, 1)).filter(|it| it.state == TaskState::Complete);
+        Self { earlier_nodes: completed.filter_map(|task| task.node).collect(), services }
+    }
+
+    /// Ranks a node; the lowest is the best.
+    pub(super) fn rank(&self, candidate: &Candidate<'_>) -> (bool, bool) {
+        let has_none = self.services.iter().all(|service| candidate.tasks_of(*service) == 0);
+        (has_none, !self.earlier_nodes.contains(&candidate.node.id))
+    }
 }
 
 /// A task that can only run where the task that is being placed does, since it joins a namespace of its only replica.

@@ -10,6 +10,8 @@ use super::{Context, StackService};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Tie {
     Volume(String),
+    /// A path of the node that the only replica of a service writes.
+    Path(String),
     /// The namespaces of the only replica of this service.
     Namespaces(String),
 }
@@ -74,6 +76,7 @@ fn ties_of(spec: &ServiceSpec) -> BTreeSet<Tie> {
     if spec.mode == (Mode::Replicated { replicas: 1 }) {
         let owners = spec.container.joined_services().map(|(_, owner)| owner.to_owned());
         ties.extend(owners.chain([spec.name.clone()]).map(Tie::Namespaces));
+        ties.extend(volume::path_mounts(spec).filter(|it| !it.is_shared).map(|it| Tie::Path(it.source.clone())));
     }
     ties
 }

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from support.cluster import Cluster, docker_cluster
 from support.programs import expect
+from support.projects import Project, service
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.full, pytest.mark.docker]
@@ -56,3 +57,26 @@ def test_a_cut_gives_the_directory_of_a_slot_no_second_writer(cluster: Cluster) 
     assert_one_handover(path, first)
     cluster.repair()
     assert_one_handover(path, first)
+
+
+def test_services_that_share_a_path_run_together_or_get_a_warning(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    media = directory / "media"
+    media.mkdir()
+    services = {"web": service(f"{media}:/media"), "thumbnails": service(f"{media}:/in"), "nginx": service(f"{media}:/srv:ro")}
+    project.write(services)
+    assert "both mount" not in project.apply()
+    (home,) = {task["node"] for name in services for task in cluster.running(f"shop-{name}")}
+    services["nginx"]["deploy"]["placement"] = {"constraints": [f"node.hostname != {home}"]}
+    project.write(services)
+    expect(project.apply(), f'both mount "{media}", and each sees the files of its own node')
+
+
+def test_a_service_starts_where_its_step_has_written_its_path(cluster: Cluster, directory: Path) -> None:
+    # By chance, a service would get the node of its step in one of three runs.
+    for name in ("one", "two", "three", "four"):
+        project = Project(cluster, directory / name, name)
+        (directory / f"{name}-data").mkdir()
+        project.write({"web": service(f"{directory}/{name}-data:/data", pre_start=[{"command": ["touch", "/data/schema"]}])})
+        project.apply()
+        assert cluster.running(f"{name}-web")[0]["node"] == cluster.read("service", "ps", f"{name}-web-pre-start-1")[0]["node"]
