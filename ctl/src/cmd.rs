@@ -20,6 +20,7 @@ pub mod events;
 pub mod exec;
 pub mod file;
 pub mod image;
+mod image_data;
 mod images;
 pub mod import;
 pub mod job;

@@ -14,11 +14,13 @@ mod empty_starts;
 mod fill_order;
 mod findings;
 mod image_volumes;
+mod init_scripts;
 mod left_copies;
 mod lfs_pointers;
 mod lost_files;
 mod mounts;
 mod project;
+mod redis_config;
 mod rename_nodes;
 mod rename_rollback;
 mod renames;
@@ -26,6 +28,7 @@ mod rollout;
 pub(super) mod sent_files;
 mod shared_rollback;
 mod shared_routes;
+mod split_paths;
 pub(super) mod versions;
 mod volume_drivers;
 mod writers;
@@ -73,10 +76,13 @@ impl Additions {
     async fn after_success(
         &self,
         context: &CommandContext,
+        stack: &Stack,
         planned: &[PlannedService],
         before: &[CurrentService],
         findings: &mut Findings,
     ) -> Result<(), Failure> {
+        split_paths::warn(&context.client, stack).await;
+        init_scripts::warn(&context.client, planned).await;
         self.arrivals.warn_of_failed(&context.client).await?;
         self.sent.report_conflicts(&context.client).await;
         sent_files::report_first_starts(&context.client, planned, before).await;
@@ -153,7 +159,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
         if is_done {
             versions::collect(context, &stack).await?;
             if !args.wait.wait.detach {
-                additions.after_success(context, &planned, &current, &mut findings).await?;
+                additions.after_success(context, &stack, &planned, &current, &mut findings).await?;
             }
             return finish(context, &stack, (&planned, &progress.applied), &additions, &unbuilt, &args).await;
         }
@@ -223,6 +229,7 @@ async fn check_data(
     let comparison = mounts::Comparison { stack, planned, current, known: &known };
     comparison.check(findings);
     volume_drivers::check(&comparison, findings);
+    redis_config::check(&context.client, stack, current, findings).await;
     image_volumes::check(&context.client, &comparison, findings).await?;
     writers::check_other_services(context, stack, planned, current, findings).await
 }

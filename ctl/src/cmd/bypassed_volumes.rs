@@ -4,11 +4,12 @@
 use std::path::Path;
 
 use goat_core::model::text::list;
-use goat_core::model::volume::{is_scratch_path, lasting_mounts, may_be_named};
+use goat_core::model::volume::{holds_data, is_scratch_path, keeps_data, may_be_named};
 use goat_core::model::{Mount, ServiceSpec};
 use goat_proto::v1::Node;
 
-use super::changed_mounts::{declared_paths, has_tasks, mount_at};
+use super::changed_mounts::{has_tasks, mount_at};
+use super::image_data::declared_paths;
 use super::volume_sizes;
 use crate::client::Client;
 use crate::exit::print_stderr;
@@ -69,5 +70,5 @@ fn inner_mounts<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<I
 
 /// Returns the mounts in which the present tasks of a service are meant to keep data.
 fn data_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
-    lasting_mounts(spec).filter(move |mount| !mount.read_only && has_tasks(spec) && spec.job.is_none())
+    spec.mounts.iter().filter(move |mount| holds_data(mount) && has_tasks(spec) && keeps_data(spec))
 }

@@ -12,6 +12,7 @@
 //! | such data | any other mount or a sent directory below it | a warning |
 //! | a volume with a driver or options | its name with others, which Docker ignores where it exists | needs `--force` |
 //! | a volume that only the image declares | a mount that was not filled since the task began | needs `--force` |
+//! | the path of its image's volume | an image with its volume around that path | needs `--force` |
 //! | a volume in memory | its name as a volume that should keep data | needs `--force` |
 //! | any other volume with a driver or options | its name without them; with others, if it keeps no data | a warning |
 //! | a writable path or a node's own volume, without a record | anything else | a warning |
@@ -21,16 +22,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-use goat_core::model::image::{listed_reference, reference_of_tasks};
 use goat_core::model::template;
 use goat_core::model::text::list;
-use goat_core::model::transfer::TransferKind;
 use goat_core::model::volume::{self, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
-use goat_proto::v1::{ListTasksRequest, ListTransfersRequest, Node, Volume};
+use goat_proto::v1::{ListTasksRequest, Volume};
 
 use super::data_directory::{self, Setting};
-use crate::client::{Client, TransfersClient};
+use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
 
@@ -296,115 +295,6 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
     }
 }
 
-/// Returns the paths whose data ends with the tasks of a spec, if a node has reported its image.
-pub fn lost_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
-    declared_paths(nodes, spec).filter(|path| volume::loses_image_volume(spec, path) && !volume::is_scratch_path(path))
-}
-
-/// Returns the paths at which the image of a spec declares a volume, if a node has reported it.
-pub fn declared_paths<'a>(nodes: &'a [Node], spec: &'a ServiceSpec) -> impl Iterator<Item = &'a String> {
-    let reference = listed_reference(&spec.image_reference());
-    let images = nodes.iter().flat_map(|node| &node.inventory).flat_map(|inventory| &inventory.images);
-    let entries = images.filter(|image| reference_of_tasks(&image.reference) == reference);
-    entries.flat_map(|image| &image.volumes).collect::<BTreeSet<_>>().into_iter()
-}
-
-/// A new mount that takes the place of files which a task has in the volume of its image.
-pub struct ImageDataLoss {
-    pub text: String,
-    pub remedy: String,
-}
-
-/// Returns the loss at one of the [`lost_paths`] of `before`. The user who mounts something there wants the data to stay.
-pub async fn image_data_loss(
-    client: &Client,
-    before: &ServiceSpec,
-    after: &ServiceSpec,
-    path: &str,
-) -> Result<Option<ImageDataLoss>, Failure> {
-    for mount in added_mounts(before, after) {
-        if Path::new(&mount.target).starts_with(path) && !is_carried_over(client, mount, before, after).await? {
-            return Ok(Some(describe_loss(&before.name, mount, after)));
-        }
-    }
-    Ok(None)
-}
-
-/// Returns each [`ImageDataLoss`] of a change as a risk for [`accept`].
-pub async fn image_data_risks(
-    client: &Client,
-    before: &ServiceSpec,
-    after: &ServiceSpec,
-) -> Result<Vec<String>, Failure> {
-    let mut risks = Vec::new();
-    if !has_tasks(before) || before.job.is_some() || added_mounts(before, after).is_empty() {
-        return Ok(risks);
-    }
-    let nodes = client.list_nodes(None).await?.nodes;
-    for path in lost_paths(&nodes, before) {
-        if let Some(ImageDataLoss { text, remedy }) = image_data_loss(client, before, after, path).await? {
-            risks.push(format!("{text}\n      {remedy}"));
-        }
-    }
-    Ok(risks)
-}
-
-/// Returns the lasting mounts at targets that had no mount.
-fn added_mounts<'a>(before: &ServiceSpec, after: &'a ServiceSpec) -> Vec<&'a Mount> {
-    after.mounts.iter().filter(|mount| mount_at(before, &mount.target).is_none() && is_lasting(mount, after)).collect()
-}
-
-/// Whether the volume of a new mount can have the files of a present task.
-async fn is_carried_over(
-    client: &Client,
-    mount: &Mount,
-    before: &ServiceSpec,
-    after: &ServiceSpec,
-) -> Result<bool, Failure> {
-    // Of a path, the cluster knows nothing. A volume that a service mounts has that service's data.
-    let mut copies = KnownData::list(client).await?;
-    copies.retain(|copy| !copy.is_spare && may_be_named(mount, after, &copy.name));
-    if mount.source.starts_with('/') || copies.is_empty() || copies.iter().any(|copy| !copy.services.is_empty()) {
-        return Ok(false);
-    }
-
-    // Without a task, no files are at stake.
-    let request = ListTasksRequest { service: before.name.clone(), ..ListTasksRequest::default() };
-    let tasks = client.find_tasks(request).await?.unwrap_or_default().tasks;
-    let present = tasks.iter().filter(|task| task.state().is_none_or(|state| !state.is_terminal()));
-    let Some(since_ms) = present.map(|task| task.created_at_ms).min() else { return Ok(true) };
-
-    // A volume from before the task has its files only after an import or a restore, which does not change its age.
-    copies.retain(|copy| copy.created_at_ms < since_ms);
-    if copies.is_empty() {
-        return Ok(true);
-    }
-    let mut imports = client.unary(ListTransfersRequest::default(), TransfersClient::list_transfers).await?.transfers;
-    let kinds = [TransferKind::Import.as_str(), TransferKind::Restore.as_str()];
-    imports.retain(|it| kinds.contains(&it.kind.as_str()) && it.phase == "done" && it.started_at_ms >= since_ms);
-    Ok(copies.iter().all(|copy| imports.iter().any(|import| import.volumes.contains(&copy.name))))
-}
-
-fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLoss {
-    let path = &mount.target;
-    let source = source_of(mount, after);
-    let first = "to keep the data, stop its clients and let the server save its memory, as with `redis-cli save`; then";
-    let remedy = if is_local_volume(mount, after) {
-        format!(
-            "{first} run `goatctl cp {name}.1:{path} ~/{source}` where ~/{source} does not exist yet, and `goatctl volume import \
-             {source} ~/{source} --owner UID:GID --to NODE` as an admin, with the user and the node of that task; if the volume {source} exists \
-             already, use a new name there and in the mount, or return to its own data with --force"
-        )
-    } else {
-        format!("{first} get it with `goatctl cp {name}.1:{path} DIR`, put it there, and add --force")
-    };
-    let text = format!(
-        "{path} of {name} changes to {}, and its files are deleted with the volume of its image",
-        describe(&source)
-    );
-    ImageDataLoss { text, remedy }
-}
-
 pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {
     spec.mounts.iter().find(|mount| Path::new(&mount.target) == Path::new(target))
 }
@@ -472,7 +362,7 @@ fn is_in_files(spec: &ServiceSpec, target: &str) -> bool {
     paths.take_while(|path| mount_at(spec, path).is_none()).any(|path| has_files_at(spec, path))
 }
 
-fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
+pub(super) fn is_local_volume(mount: &Mount, spec: &ServiceSpec) -> bool {
     volume::local_mounts(spec).any(|local| local == mount)
 }
 

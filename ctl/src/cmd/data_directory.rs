@@ -71,11 +71,12 @@ fn has_other_path(before: &ServiceSpec, after: &ServiceSpec) -> bool {
 fn other_directory(mount: &Mount, before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
     let [old, new] = [before, after].map(|spec| spec.env.get(VARIABLE).map(Path::new));
     let target = Path::new(&mount.target);
-    let may_be_default = |path: &Path| path == target || is_official(path);
     let is_left = match (old, new) {
         (Some(old), Some(new)) => old.starts_with(target) && old != new,
-        (Some(old), None) => old.starts_with(target) && !may_be_default(old),
-        (None, Some(new)) => (target == Path::new(HOME) || is_official(target)) && !may_be_default(new),
+        (Some(old), None) => old.starts_with(target) && !is_official(old),
+        (None, Some(new)) => {
+            (target == Path::new(HOME) || is_official(target)) && !(is_official(new) && new.starts_with(target))
+        }
         (None, None) => false,
     };
     let place = new.map_or_else(|| "the image's".to_owned(), |path| format!("{path:?}"));
@@ -147,8 +148,15 @@ mod tests {
             (None, Some("data"), false),
             (Some("18/docker"), None, false),
             (None, None, false),
+            (Some(""), None, true),
+            (None, Some(""), true),
         ] {
             assert_eq!(change(&mount, &spec(old), &spec(new)).is_some(), is_change, "{old:?} {new:?}");
         }
+        let own = Mount { target: format!("{HOME}/own"), ..Mount::default() };
+        assert!(change(&own, &spec(Some("own")), &spec(None)).is_some());
+        let usual = Mount { target: format!("{HOME}/data"), ..Mount::default() };
+        assert!(change(&usual, &spec(Some("data")), &spec(None)).is_none());
+        assert!(change(&usual, &spec(None), &spec(Some("18/docker"))).is_some());
     }
 }

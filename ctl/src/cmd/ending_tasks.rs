@@ -3,7 +3,8 @@
 use goat_core::model::ServiceSpec;
 use goat_proto::v1::{GetServiceRequest, Node, Service};
 
-use super::changed_mounts::{has_tasks, lost_paths};
+use super::changed_mounts::has_tasks;
+use super::image_data::lost_paths;
 use crate::client::{Client, Control};
 use crate::exit::print_stderr;
 use crate::rows::{name_of, spec_of};

@@ -67,7 +67,7 @@ pub async fn restore(context: &CommandContext, restore: RestoreSnapshotArgs) -> 
     for change in &changes {
         let now = cluster.services.iter().find(|now| now.id == change.id && !now.removed);
         if let Some((now, saved)) = now.zip(change.spec.as_deref()) {
-            risks.extend(super::changed_mounts::image_data_risks(&context.client, &now.spec, saved).await?);
+            risks.extend(super::image_data::image_data_risks(&context.client, &now.spec, saved).await?);
         }
     }
     let proposal = Proposal { risks, undo, dependencies };

@@ -58,7 +58,7 @@ pub async fn check(client: &Client, reference: &str, to: Option<u32>, force: boo
         }
     }
     if current.is_completed() {
-        risks.extend(changed_mounts::image_data_risks(client, &current.spec, &target.spec).await?);
+        risks.extend(super::image_data::image_data_risks(client, &current.spec, &target.spec).await?);
     }
 
     // Another service may have taken over data of the target. A rollback keeps the present number of replicas.

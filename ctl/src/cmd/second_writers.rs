@@ -1,9 +1,10 @@
 //! Finds the data that a change lets a service write next to another one. Each command decides whether it refuses or warns.
 
 use std::fmt;
+use std::path::Path;
 
-use goat_core::model::volume::exclusive_mounts;
-use goat_core::model::{Mode, Mount, ServiceSpec};
+use goat_core::model::volume::{exclusive_mounts, is_bind};
+use goat_core::model::{Mode, Mount, ServiceSpec, template};
 
 use super::changed_mounts::{describe, has_tasks, is_built, is_writing, source_of, writer_of};
 use crate::client::Client;
@@ -23,7 +24,8 @@ impl<'a> Rivals<'a> {
     /// Returns data of `other` that a service writes with `spec`, and did not write `before`.
     pub fn between(before: Option<&ServiceSpec>, spec: &'a ServiceSpec, other: &'a ServiceSpec) -> Option<Self> {
         let with_rival = |own: &'a Mount| {
-            let its = writer_of(other, &source_of(own, spec)).or_else(|| writer_on_server(other, own))?;
+            let by_name = writer_of(other, &source_of(own, spec));
+            let its = by_name.or_else(|| writer_on_server(other, own)).or_else(|| writer_in_directory(other, own))?;
             Some(Self { spec, own, other, its })
         };
         new_mounts(before, spec).into_iter().filter_map(with_rival).min_by_key(Self::may_be_apart)
@@ -31,13 +33,18 @@ impl<'a> Rivals<'a> {
 
     /// The same path of other nodes is other data.
     pub fn may_be_apart(&self) -> bool {
-        self.own.source.starts_with('/') && self.spec.placement.constraints != self.other.placement.constraints
+        self.directory().is_some() && self.spec.placement.constraints != self.other.placement.constraints
+    }
+
+    /// Returns the directory of a node that they write, unless one volume has that data.
+    pub fn directory(&self) -> Option<&'a str> {
+        directory_of(self.own).filter(|_| self.own.source.starts_with('/') || self.own.source != self.its.source)
     }
 }
 
 impl fmt::Display for Rivals<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let data = describe(&source_of(self.own, self.spec));
+        let data = describe(&template::for_service(self.directory().unwrap_or(&self.own.source), &self.spec.name));
         write!(f, "{} and {} would both write {data}", self.spec.name, self.other.name)
     }
 }
@@ -107,6 +114,19 @@ fn writer_on_server<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Moun
     let is_remote = |device: &String| device.contains(":/") || device.starts_with("//");
     let wanted = other.volume.as_ref().filter(|volume| volume.options.get("device").is_some_and(is_remote))?;
     exclusive_mounts(spec).find(|mount| mount.volume.as_ref().is_some_and(|volume| volume.options == wanted.options))
+}
+
+/// Like [`writer_on_server`], for a directory of a node to which a volume is bound.
+fn writer_in_directory<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a Mount> {
+    let wanted = Path::new(directory_of(other).filter(|it| !it.contains("{{"))?);
+    exclusive_mounts(spec).find(|mount| directory_of(mount).map(Path::new) == Some(wanted))
+}
+
+/// Returns the path of a mount, or the directory to which its volume is bound.
+fn directory_of(mount: &Mount) -> Option<&str> {
+    let options = mount.volume.as_ref().map(|volume| &volume.options);
+    let bound = options.filter(|it| it.get("o").is_some_and(|flags| is_bind(flags))).and_then(|it| it.get("device"));
+    Some(bound.unwrap_or(&mount.source).as_str()).filter(|path| path.starts_with('/'))
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ async fn update_with_retries(
             if patch.force || !can_keep_tasks(&old, &new) {
                 bypassed_volumes::warn(&context.client, &old).await;
             }
-            let risks = changed_mounts::image_data_risks(&context.client, &old, &new).await?;
+            let risks = super::image_data::image_data_risks(&context.client, &old, &new).await?;
             risks.iter().for_each(|risk| print_stderr(&format!("warning: {risk}")));
             // Released scripts rely on such an update, so only a person is asked.
             if !risks.is_empty() && !patch.force {

@@ -5,6 +5,7 @@ pub mod databases;
 pub mod export;
 mod gzip;
 mod host_names;
+mod host_ports;
 pub mod import;
 pub mod last_copy;
 mod missing_task;

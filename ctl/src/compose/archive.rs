@@ -59,6 +59,10 @@ fn is_ignored(path: &Path) -> bool {
     path.file_name().is_some_and(|name| IGNORED.iter().any(|ignored| name == *ignored))
 }
 
+pub fn is_sqlite(data: &[u8]) -> bool {
+    SQLITE_HEADERS.iter().any(|header| data.starts_with(header))
+}
+
 /// Returns the content of a file, but no more than an archive can have.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut data = Vec::new();
@@ -291,7 +295,7 @@ impl<'a> Packer<'a> {
             return Ok(None);
         };
         // A later version would replace the file below the journal that the task has written.
-        if self.selection.is_writable && SQLITE_HEADERS.iter().any(|header| data.starts_with(header)) {
+        if self.selection.is_writable && is_sqlite(&data) {
             return Err(io::Error::other(
                 "a database cannot be sent with each revision, but `goatctl volume import` carries it into a volume once",
             ));

@@ -366,7 +366,7 @@ fn add(
         Kind::File if !path.is_file() => return Err(io::Error::other("it is neither a file nor a directory")),
         Kind::File => {
             let data = archive::read_file(path)?;
-            if !mount.read_only && (*is_written || data.is_empty()) {
+            if !mount.read_only && (*is_written || data.is_empty() || archive::is_sqlite(&data)) {
                 field.warn("a single file is mounted read-only; if the program writes it, mount its directory");
             }
             let is_archive = data.len() > MAX_FILE_BYTES;

@@ -1,11 +1,12 @@
-"""The official images of databases run their init scripts only once. A transfer stops no task in the middle of them."""
+"""The official images of databases run their init scripts only once. Neither a transfer nor a health check cuts them off."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
-from support.programs import libraries_of
+from support.programs import expect, libraries_of
+from support.projects import Project, service
 from support.restic import PASSWORD
 from support.waiting import wait_until
 
@@ -49,3 +50,23 @@ def test_a_transfer_waits_for_the_init_scripts(shared_cluster: Cluster, director
         (cluster.files("data") / "may-end").touch()
         assert transfer.wait(120) == 0, log.read_text()
     assert (cluster.files("data") / "rows").exists()
+
+
+def test_a_health_check_does_not_cut_the_init_scripts_off(shared_cluster: Cluster) -> None:
+    cluster = shared_cluster.reset()
+    options = ["--detach", "--no-resolve-image", "--pull", "never", "--stop-grace", "0s", "--mount", "data:/data"]
+    options += ["--health-cmd", "echo >>/data/probes; test -e /data/rows", "--health-interval", "300ms", "--health-retries", "2"]
+    cluster.goatctl("service", "create", "--name", "db", *options, "db:1", "--", cluster.root / "docker-entrypoint.sh", "sleep", "600")
+    wait_until("many probes have failed", lambda: len((cluster.files("data") / "probes").read_text()) > 12)
+    (cluster.files("data") / "may-end").touch()
+    assert [task["state"] for task in cluster.read("service", "ps", "db")] in (["starting"], ["running"])
+    wait_until("the database is healthy", lambda: cluster.running("db"))
+
+
+def test_apply_names_the_scripts_that_a_failed_task_may_have_skipped(shared_cluster: Cluster, directory: Path) -> None:
+    project = Project(shared_cluster.reset(), directory / "shop", "shop")
+    project.put("init/dump.sql", "wrong")
+    script = "[ -e /data/begun ] || { touch /data/begun; exit 3; }; exec sleep 600"
+    db = service("data:/data", "./init:/docker-entrypoint-initdb.d:ro", script=script, image="db:1", stop_grace_period="0s")
+    project.write({"db": {**db, "healthcheck": {"test": ["CMD", "pidof", "sleep"], "interval": "1s"}}}, volumes={"data": {}})
+    expect(project.apply(), "a task of shop-db has failed, and the next one skips the scripts")

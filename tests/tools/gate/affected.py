@@ -41,6 +41,7 @@ FEATURES = {
     r"catalogue|retention|volume/(import|export|restore)|transfers/(import|tar|output)": ["scenarios/volumes/lives"],
     r"last_use|volume_records|problems/copies": ["scenarios/volumes/copies"],
     r"next_servers|(postgres|redis)(_files)?\.rs": ["scenarios/volumes/next_servers"],
+    r"second_writers|apply/writers|host_ports": ["scenarios/volumes/second_servers"],
     r"volume/steps|volumes/backups": ["scenarios/volumes/other_data"],
     r"volumes/targets|transfers/load|mount_points": ["scenarios/volumes/overwrites"],
     r"successors|namespaces|pins": ["scenarios/volumes/stops"],

@@ -12,7 +12,8 @@ use super::findings::Findings;
 use super::mounts::{Comparison, has_same_program};
 use crate::client::Client;
 use crate::cmd::bypassed_volumes;
-use crate::cmd::changed_mounts::{KnownData, describe, has_tasks, image_data_loss, lost_paths, source_of};
+use crate::cmd::changed_mounts::{KnownData, describe, has_tasks, source_of};
+use crate::cmd::image_data::{endangered_paths, image_data_loss, left_mount, lost_paths};
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::exit::Failure;
 
@@ -45,10 +46,13 @@ pub async fn check(client: &Client, comparison: &Comparison<'_>, findings: &mut 
     for (before, after) in changes {
         let name = &before.name;
         warn_of_hidden_data(&nodes, comparison.known, before, after, findings);
+        if let Some(loss) = left_mount(&nodes, before, after) {
+            findings.refuse(loss.text, loss.remedy);
+        }
         for warning in bypassed_volumes::warnings(client, &nodes, before).await {
             findings.warn(warning);
         }
-        for path in lost_paths(&nodes, before) {
+        for path in endangered_paths(&nodes, before, after) {
             if let Some(loss) = image_data_loss(client, before, after, path).await? {
                 findings.refuse(loss.text, loss.remedy);
             } else if loses_image_volume(after, path) {
@@ -81,6 +85,7 @@ pub async fn check_pulled(
         let known = KnownData::read(client).await?;
         for (before, after) in changes {
             warn_of_hidden_data(&nodes, &known, before, after, findings);
+            left_mount(&nodes, before, after).into_iter().for_each(|loss| findings.warn(loss.text));
         }
     }
     for warning in created.into_iter().flat_map(|spec| bypassed_volumes::first_warnings(&nodes, spec)) {

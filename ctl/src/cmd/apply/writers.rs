@@ -11,7 +11,7 @@ use goat_proto::v1::ChangeSettingsRequest;
 use super::findings::Findings;
 use super::mounts::{has_same_program, is_twin};
 use crate::client::{Control, new_request_id};
-use crate::cmd::changed_mounts::{source_of, writer_of};
+use crate::cmd::changed_mounts::{is_built, source_of, writer_of};
 use crate::cmd::second_writers::{self, Rivals};
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
@@ -38,7 +38,7 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Finds the services that would begin to write data next to a service that the file does not contain.
+/// Finds the services that would begin to write data next to a service that the file does not contain, or whose profile is not selected.
 pub(super) async fn check_other_services(
     context: &CommandContext,
     stack: &Stack,
@@ -48,7 +48,7 @@ pub(super) async fn check_other_services(
 ) -> Result<(), Failure> {
     let is_outside = |other: &&CurrentService| match planned.iter().find(|it| it.name == other.spec.name) {
         Some(service) => service.effect == Effect::NotInFile,
-        None => !other.removed && !stack.inactive.contains(&other.spec.name),
+        None => !other.removed,
     };
     let others: Vec<ServiceSpec> = current.iter().filter(is_outside).map(|other| other.spec.clone()).collect();
     for spec in planned.iter().filter_map(PlannedService::new_spec) {
@@ -62,7 +62,13 @@ pub(super) async fn check_other_services(
 fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
     let other = &rivals.other.name;
     let sharing = "if they can share it, add `consistency: shared` to the mount";
-    if rivals.other.labels.get(STACK_LABEL) == Some(&stack.name) {
+    if stack.inactive.contains(other) {
+        let remedy = format!("{other} runs on without its profile: run `goatctl service rm {other}` first; {sharing}");
+        // Other services of the file share data on purpose.
+        if rivals.own.target == rivals.its.target && is_same_server(rivals.spec, rivals.other) {
+            findings.refuse(rivals.to_string(), remedy);
+        }
+    } else if rivals.other.labels.get(STACK_LABEL) == Some(&stack.name) {
         findings.refuse(rivals.to_string(), format!("{other} is not in the file: --prune removes it first; {sharing}"));
     } else if is_replacement(rivals, stack) {
         findings.refuse(rivals.to_string(), format!("run `goatctl service rm {other}` first; {sharing}"));
@@ -71,13 +77,22 @@ fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
     }
 }
 
+/// Whether two services are variants of one server, as for a small and a large machine.
+fn is_same_server(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    !is_built(one)
+        && has_same_program(one, other)
+        && one.command == other.command
+        && !one.runs_once()
+        && !other.runs_once()
+}
+
 /// Whether the service looks like the other one under a new name. Different programs often share data on purpose.
 fn is_replacement(rivals: &Rivals<'_>, stack: &Stack) -> bool {
     let Rivals { spec, own, other, its } = *rivals;
     if own.target != its.target || !has_same_program(spec, other) || rivals.may_be_apart() {
         return false;
     }
-    let is_foreign = own.source.starts_with('/') || stack.external_volumes.contains(&own.source);
+    let is_foreign = rivals.directory().is_some() || stack.external_volumes.contains(&own.source);
     is_twin(spec, other) || !is_foreign
 }
 

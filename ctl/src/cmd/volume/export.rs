@@ -11,9 +11,10 @@ use rustix::fs::{AtFlags, Timespec, Timestamps};
 
 use super::{backup, named, nested, unrecorded};
 use crate::client::{Client, NodeOperationsClient};
-use crate::cmd::changed_mounts::{is_writing, lost_paths};
+use crate::cmd::changed_mounts::is_writing;
 use crate::cmd::copy::{PARTIAL, SAME_NAME, publish, publish_file};
 use crate::cmd::file::report;
+use crate::cmd::image_data::lost_paths;
 use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};

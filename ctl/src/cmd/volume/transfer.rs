@@ -9,7 +9,7 @@ use goat_proto::v1::{
 };
 use serde_json::json;
 
-use super::{host_names, set_aside, steps};
+use super::{host_names, host_ports, set_aside, steps};
 use crate::cli::{ConvergeFlags, MoveArgs};
 use crate::client::{Client, Control, TransfersClient, new_request_id};
 use crate::cmd::apply::sent_files;
@@ -67,6 +67,9 @@ pub(super) async fn follow(
     flags: &ConvergeFlags,
 ) -> Result<(WaitOutcome, Transfer), Failure> {
     let client = &context.client;
+    if is_placing(&started) {
+        host_ports::warn(context, &started).await;
+    }
     let mut condition = TransferWait(started);
     if flags.wait.detach {
         return Ok((WaitOutcome::Detached, condition.0));

@@ -1,0 +1,105 @@
+"""`apply` and transfers name the changes that part a server from its files or its address, or give those files a second server."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from support.cluster import Cluster
+from support.programs import expect
+from support.projects import IDLE, Project, project_cluster, service
+from support.sample_data import other_than
+from support.waiting import wait_until
+
+pytestmark = pytest.mark.docker
+
+
+@pytest.fixture(scope="module")
+def shared_cluster(programs: Path) -> Iterator[Cluster]:
+    with project_cluster(programs) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def project(shared_cluster: Cluster, directory: Path) -> Project:
+    return Project(shared_cluster.reset(), directory / "shop", "shop")
+
+
+def test_another_profile_does_not_start_a_variant_of_the_running_server(project: Project) -> None:
+    services = {name: service("data:/data", profiles=[name]) for name in ("small", "big")}
+    project.write({**services, "tools": service("data:/files", profiles=["tools"])}, volumes={"data": {}})
+    project.apply("--profile", "small")
+    project.apply("--profile", "tools")
+    expect(project.refusal("--profile", "big", "--prune"), "would both write the volume shop_data", "`goatctl service rm shop-small`")
+    project.cluster.goatctl("service", "rm", "shop-small")
+    project.apply("--profile", "big")
+
+
+@pytest.mark.parametrize("is_path", [False, True])
+def test_a_second_stack_does_not_write_the_directory_of_a_bound_volume(project: Project, directory: Path, is_path: bool) -> None:
+    bound = {"data": {"driver_opts": {"type": "none", "o": "bind", "device": str(directory / "pg")}}}
+    (directory / "pg").mkdir()
+    project.write({"db": service("data:/data")}, volumes=bound)
+    project.apply()
+    if is_path:
+        project.write({"db": service(f"{directory}/pg/:/data")})
+    expect(project.refusal("--stack", "staging"), f"staging-db and shop-db would both write the path {directory}/pg")
+
+
+def test_a_volume_around_an_inner_one_does_not_delete_the_files_of_the_task(project: Project) -> None:
+    project.cluster.add_image_with_volumes("postgres:18", "/pg")
+    project.write({"db": service("old:/pg/data", image="postgres:18")}, volumes={"old": {}})
+    project.apply()
+    project.inside("db", "echo rows >/pg/18")
+    project.write({"db": service("old:/pg/data", "new:/pg", image="postgres:18")}, volumes={"old": {}, "new": {}})
+    wait_until("the node has reported the image", lambda: project.cluster.attempt(*project.words("--dry-run")).returncode != 0)
+    expect(project.refusal(), "its files are deleted with the volume of its image", "goatctl cp shop-db.1:/pg ")
+    assert project.inside("db", "cat /pg/18") == "rows"
+
+
+def test_a_path_inside_the_volume_of_an_image_gets_a_warning(project: Project, directory: Path) -> None:
+    project.cluster.add_image_with_volumes("postgres:18", "/pg")
+    (directory / "pg").mkdir()
+    project.write({"db": service(f"{directory}/pg:/pg/data", image="postgres:18")})
+    project.apply()
+    project.write({"db": service(f"{directory}/pg:/pg/data", image="postgres:18", environment={"TZ": "UTC"})})
+    wait_until("apply warns", lambda: 'keeps only "/pg/data" of the files in "/pg"' in project.apply("--dry-run"))
+
+
+def test_an_image_that_has_moved_its_volume_outwards_needs_force(project: Project) -> None:
+    project.cluster.add_image_with_volumes("postgres:17", "/pg/data")
+    project.cluster.add_image_with_volumes("postgres:18", "/pg")
+    project.write({"db": service("data:/pg/data", image="postgres:17")}, volumes={"data": {}})
+    project.apply()
+    project.write({"db": service("data:/pg/data", image="postgres:18")}, volumes={"data": {}})
+    wait_until("the node has reported the images", lambda: project.cluster.attempt(*project.words("--dry-run")).returncode != 0)
+    expect(project.refusal(), 'has its volume at "/pg" instead of "/pg/data"')
+    project.apply("--force")
+
+
+@pytest.mark.parametrize("mount", ["./etc/redis.conf:/etc/redis/redis.conf", "./etc:/etc/redis:ro"])
+def test_a_config_file_turns_on_the_log_of_redis_only_with_force(project: Project, mount: str) -> None:
+    project.write({"db": service("data:/data", mount, script=f": redis-server /etc/redis/redis.conf; {IDLE}")}, volumes={"data": {}})
+    project.put("etc/redis.conf", "# appendonly yes\nappendonly no\n")
+    project.apply()
+    project.put("etc/redis.conf", "appendonly no\nappendonly yes\n")
+    expect(project.refusal(), "/etc/redis/redis.conf of shop-db gets `appendonly yes`")
+    project.apply("--force")
+    project.put("etc/redis.conf", "appendonly yes\nmaxmemory 1gb\n")
+    project.apply()
+
+
+def test_a_single_file_of_sqlite_gets_a_warning(project: Project) -> None:
+    project.put("db.sqlite3", "SQLite format 3\0rows")
+    project.write({"web": service("./db.sqlite3:/app/db.sqlite3")})
+    expect(project.apply("--dry-run"), "a single file is mounted read-only")
+
+
+def test_a_move_names_the_port_that_leaves_its_node(project: Project) -> None:
+    cluster = project.cluster
+    project.write({"db": service("data:/data", ports=["8084:80"])}, volumes={"data": {}})
+    project.apply()
+    target = other_than(cluster.node_of("shop_data"))
+    expect(cluster.attempt("volume", "move", "shop_data", "--to", target, "--monitor", "0").stderr, f"will have its port 8084 on {target}")
+    imported = cluster.attempt("volume", "import", "shop_data", project.directory, "--force", "--monitor", "0")
+    assert imported.returncode == 0
+    assert "its port" not in imported.stderr
