@@ -100,6 +100,11 @@ impl LeaderLeases {
         }
     }
 
+    /// Whether every node has confirmed a lease of the policy's duration. One that is down may return with a longer one.
+    pub(super) fn are_all_short(&self) -> bool {
+        self.nodes.values().all(|entry| entry.is_short)
+    }
+
     /// Shortens grants to the policy's duration. Earlier grants are waited for until a new one replaces them.
     pub const fn shorten(&mut self) {
         self.lease_ttl_ms = self.policy.lease_ttl_ms;

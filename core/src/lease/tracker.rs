@@ -100,7 +100,8 @@ impl LeaseTracker {
         self.leases.next_deadline_ms(now_ms).into_iter().chain(freeze_ends_ms).min()
     }
 
-    /// Extends grants during a freeze, and proposes its end when its time is over. `now_ms` must be read after the state.
+    /// Extends grants during a freeze, and proposes its end when its time is over or no worker relies on it.
+    /// `now_ms` must be read after the state.
     pub fn follow_freeze(&mut self, state: &State, now_ms: u64, queue: &mut QueuedProposals) {
         let current = state.freeze();
         let is_new = current.map(|freeze| freeze.version) != self.freeze.map(|(freeze, _)| freeze.version);
@@ -116,11 +117,14 @@ impl LeaseTracker {
         // The worker's clock may have been slow during the whole freeze.
         let drift_ms = freeze.duration_ms * 2 * self.policy.rate_error_ppm / 1_000_000;
         let longest_ms = if is_new { freeze.duration_ms } else { left_ms.saturating_add(drift_ms) };
-        match current.is_some_and(|freeze| freeze.stopped) {
+        let is_stopped = current.is_some_and(|freeze| freeze.stopped);
+        match is_stopped {
             false => self.leases.extend(longest_ms),
             true => self.leases.shorten_from(longest_ms),
         }
-        if left_ms == 0 {
+        // Only this leader knows the confirmations. The next one would wait for the whole freeze again.
+        let is_replaced = is_stopped && self.leases.are_all_short() && state.pending_restore().is_none();
+        if left_ms == 0 || is_replaced {
             self.in_flight.submit(queue, ProposalKey::EndFreeze, Proposal::at_version(freeze.version));
         }
     }

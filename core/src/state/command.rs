@@ -301,7 +301,7 @@ pub enum Action {
     /// [`Freeze`]: super::Freeze
     StopFreeze,
     /// Ends the freeze: none of its leases can still be valid. Proposed by a leader that has led for the whole length
-    /// of the freeze.
+    /// of the freeze, or to which all workers have confirmed shorter leases.
     EndFreeze {
         seen_version: Version,
     },
