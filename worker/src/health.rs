@@ -9,7 +9,7 @@ mod tracker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use goat_core::model::HealthCheck;
+use goat_core::model::{FailureReason, HealthCheck};
 use goat_system::clock;
 use tokio::time::Instant;
 use tracing::debug;
@@ -17,7 +17,11 @@ use tracing::debug;
 use crate::runtime::Runtime;
 use crate::task::TaskMeta;
 
-pub use tracker::{HealthTracker, HealthTransition, ProbeOutcome, with_patience};
+pub use tracker::{HealthTracker, HealthTransition, ProbeOutcome};
+
+/// A task that has read this much since its last failures is taken to load its data, up to this age.
+const MIN_LOADED_BYTES: u64 = 1 << 20;
+const MAX_LOAD_MS: u64 = 3_600_000;
 
 /// Probes one task.
 #[derive(Debug)]
@@ -29,6 +33,8 @@ pub struct HealthProber {
     age_ms: u64,
     since: Instant,
     next: Instant,
+    /// The bytes that the task had read at its last failures. `None` if reading gives it no more time.
+    read_bytes: Option<u64>,
 }
 
 impl HealthProber {
@@ -46,7 +52,31 @@ impl HealthProber {
         };
         let since = Instant::now();
         let next = since + Duration::from_millis(wait_ms);
-        Some(Self { target: probe::ProbeTarget::new(runtime, meta.clone()), check, tracker, age_ms, since, next })
+        Some(Self {
+            target: probe::ProbeTarget::new(runtime, meta.clone()),
+            check,
+            tracker,
+            age_ms,
+            since,
+            next,
+            read_bytes: None,
+        })
+    }
+
+    /// Lets a task that is not ready yet run on as long as it reads much. Data can outgrow the time that a check allows.
+    pub const fn wait_while_reading(&mut self) {
+        self.read_bytes = Some(0);
+    }
+
+    /// Whether a stop would break off work that the next task skips, or cannot complete either.
+    async fn is_busy(&mut self, reason: FailureReason, age_ms: u64) -> bool {
+        if let Some(before) = self.read_bytes.filter(|_| reason == FailureReason::NeverReady && age_ms < MAX_LOAD_MS) {
+            let bytes = *self.read_bytes.insert(self.target.read_bytes().await);
+            if bytes.saturating_sub(before) >= MIN_LOADED_BYTES {
+                return true;
+            }
+        }
+        self.target.is_initializing().await
     }
 
     /// Probes until the task becomes ready or has to be stopped.
@@ -68,8 +98,9 @@ impl HealthProber {
             let transition = self.tracker.record(began_ms, outcome);
             self.next = began + Duration::from_millis(self.tracker.wait_ms(began_ms));
             match transition {
-                // The next task would skip the rest of the scripts, and pass for healthy.
-                Some(HealthTransition::Failed { .. }) if self.target.is_initializing().await => self.tracker.forgive(),
+                Some(HealthTransition::Failed { reason, .. }) if self.is_busy(reason, began_ms).await => {
+                    self.tracker.forgive()
+                }
                 Some(transition) => return transition,
                 None => {}
             }

@@ -90,8 +90,8 @@ pub struct Assignment {
     pub volume_lives: std::collections::HashMap<String, String>,
     /// Whether the node records the task with the volumes that tie it. The spec does not say that a service is global.
     pub records_use: bool,
-    /// Each doubles the time that the task gets to pass its health check.
-    pub slow_starts: u32,
+    /// Whether the task before it may have been stopped while it still loaded its data.
+    pub may_load_long: bool,
     /// The task's address in each network of the cluster.
     pub addresses: Vec<TaskAddress>,
     /// The task's name in Swarm, unless that is `SERVICE.SLOT.ID`.
@@ -153,7 +153,7 @@ impl Assignment {
             archive_servers: wire.archive_servers,
             volume_lives: wire.volume_lives,
             records_use: wire.records_use,
-            slow_starts: wire.slow_starts,
+            may_load_long: wire.may_load_long,
             addresses: wire.addresses.into_iter().map(Into::into).collect(),
         })
     }

@@ -14,9 +14,7 @@ const IMAGES: [&str; 2] = ["redis", "valkey"];
 
 /// Whether the command, or else the name of the image, shows that the tasks run a server.
 pub fn is_server(spec: &ServiceSpec) -> bool {
-    let name = spec.image.rsplit('/').next().and_then(|last| last.split([':', '@']).next());
-    let has_no_program = spec.command.is_empty() && spec.args.first().is_none_or(|first| first.starts_with('-'));
-    server_words(spec).is_some() || (has_no_program && name.is_some_and(|name| IMAGES.contains(&name)))
+    server_words(spec).is_some() || is_image_of_server(spec)
 }
 
 /// Whether the server reads an append-only file. `None` if the command starts none, or if a config file or a variable may decide.
@@ -33,10 +31,35 @@ pub fn dump_name(spec: &ServiceSpec) -> Option<&str> {
     name.filter(|name| !name.contains('$'))
 }
 
-/// Returns the config file that the command gives the server, as an absolute path.
-pub fn config_file(spec: &ServiceSpec) -> Option<&str> {
-    let words = server_words(spec).unwrap_or_else(|| words(spec));
-    words.first().copied().filter(|word| word.starts_with('/') && word.ends_with(".conf"))
+/// Returns the config file that the command gives the server.
+pub fn config_file(spec: &ServiceSpec) -> Option<PathBuf> {
+    let words = server_words(spec).or_else(|| is_image_of_server(spec).then(|| words(spec)))?;
+    let file = words.first().copied().filter(|word| !word.starts_with('-')).or_else(|| option(spec, "--include"))?;
+    let workdir = Some(spec.container.workdir.as_str()).filter(|dir| !dir.is_empty());
+    Some(Path::new(workdir.unwrap_or(DEFAULT_DIR)).join(file))
+}
+
+/// Returns a spec whose command begins with the settings of a config file about the append-only file. Its own options still win.
+pub fn with_config(spec: &ServiceSpec, config: &str) -> ServiceSpec {
+    let usual = [("dir", "./"), ("dir", "."), ("appendfilename", "appendonly.aof"), ("appenddirname", "appendonlydir")];
+    let mut command = Vec::new();
+    for (key, value) in config.lines().filter_map(|line| line.trim().split_once(char::is_whitespace)) {
+        let (key, value) = (key.to_ascii_lowercase(), value.trim().trim_matches(['"', '\'']));
+        let is_wanted = key == "appendonly" || usual.iter().any(|(name, _)| *name == key);
+        if is_wanted && !usual.contains(&(&key, value)) {
+            command.extend([format!("--{key}"), value.to_owned()]);
+        }
+    }
+    command.extend(spec.command.iter().cloned());
+    ServiceSpec { command, ..spec.clone() }
+}
+
+fn is_image_of_server(spec: &ServiceSpec) -> bool {
+    let name = spec.image.rsplit('/').next().and_then(|last| last.split([':', '@']).next());
+    let is_argument = |first: &String| first.starts_with('-') || first.ends_with(".conf");
+    spec.command.is_empty()
+        && spec.args.first().is_none_or(is_argument)
+        && name.is_some_and(|name| IMAGES.contains(&name))
 }
 
 /// Whether the command starts a server whose settings are all among its words.
@@ -116,5 +139,21 @@ mod tests {
             let spec = ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
             assert_eq!((reads_log(&spec), dump_name(&spec)), (log, dump), "{script}");
         }
+    }
+
+    #[test]
+    fn a_config_file_counts_unless_the_command_says_otherwise() {
+        let config = "# appendonly no\nappendonly no\nAPPENDONLY \"yes\"\ndir ./\nappendfilename \"appendonly.aof\"\n";
+        for (script, file, log) in [
+            ("redis-server own.conf", "/data/own.conf", true),
+            ("redis-server --include /run/secrets/redis", "/run/secrets/redis", true),
+            ("redis-server /redis.conf --appendonly no", "/redis.conf", false),
+        ] {
+            let spec = ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
+            let whole = with_config(&spec, config);
+            assert_eq!((config_file(&spec), has_log(&whole)), (Some(file.into()), log), "{script}");
+            assert!(!renames_log(&whole) && dir(&whole) == Path::new(DEFAULT_DIR));
+        }
+        assert_eq!(dir(&with_config(&ServiceSpec::default(), "dir /keys")), Path::new("/keys"));
     }
 }

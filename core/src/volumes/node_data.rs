@@ -247,9 +247,9 @@ pub(super) fn left_path_text(service: &str, path: &str, to: &Node) -> String {
     )
 }
 
-/// Returns the failures in a row of a slot whose task may have been stopped while it still loaded its data. Otherwise 0.
-pub fn slow_starts(state: &State, task: &Task, spec: &ServiceSpec) -> u32 {
+/// Whether the task before this one may have been stopped while it still loaded its data.
+pub fn may_load_long(state: &State, task: &Task, spec: &ServiceSpec) -> bool {
     let previous = task.previous.and_then(|id| state.task(id));
     let was_never_ready = previous.and_then(Task::failure_reason) == Some(FailureReason::NeverReady);
-    if was_never_ready && volume::has_exclusive_data(spec) { task.failures } else { 0 }
+    was_never_ready && volume::has_exclusive_data(spec)
 }

@@ -20,7 +20,6 @@ mod lfs_pointers;
 mod lost_files;
 mod mounts;
 mod project;
-mod redis_config;
 mod rename_nodes;
 mod rename_rollback;
 mod renames;
@@ -82,7 +81,7 @@ impl Additions {
         findings: &mut Findings,
     ) -> Result<(), Failure> {
         split_paths::warn(&context.client, stack).await;
-        init_scripts::warn(&context.client, planned).await;
+        init_scripts::warn(&context.client, stack).await;
         self.arrivals.warn_of_failed(&context.client).await?;
         self.sent.report_conflicts(&context.client).await;
         sent_files::report_first_starts(&context.client, planned, before).await;
@@ -91,7 +90,14 @@ impl Additions {
     }
 
     /// Takes back or names what a failed rollout has left of them.
-    async fn after_failure(&self, context: &CommandContext, planned: &[PlannedService], before: &[CurrentService]) {
+    async fn after_failure(
+        &self,
+        context: &CommandContext,
+        stack: &Stack,
+        planned: &[PlannedService],
+        before: &[CurrentService],
+    ) {
+        init_scripts::warn(&context.client, stack).await;
         self.backups.take_back_commands(context, planned, before).await;
         self.sent.report_after_failure(&context.client, before).await;
         // The failure of the rollout is the result.
@@ -151,7 +157,7 @@ pub async fn apply(context: &CommandContext, args: ApplyArgs) -> Result<(), Fail
                 let mut failure = renames.after_failure(context, failure, &progress, &additions.backups, &args).await;
                 if !progress.is_interrupted {
                     failure = shared_rollback::follow(context, failure, &planned, &current, &progress, &args).await;
-                    additions.after_failure(context, &planned, &current).await;
+                    additions.after_failure(context, &stack, &planned, &current).await;
                 }
                 return Err(failure);
             }
@@ -229,7 +235,6 @@ async fn check_data(
     let comparison = mounts::Comparison { stack, planned, current, known: &known };
     comparison.check(findings);
     volume_drivers::check(&comparison, findings);
-    redis_config::check(&context.client, stack, current, findings).await;
     image_volumes::check(&context.client, &comparison, findings).await?;
     writers::check_other_services(context, stack, planned, current, findings).await
 }

@@ -130,7 +130,7 @@ pub fn assignment(row: &Task, service: &str, desired: Desired) -> v1::Assignment
         archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
-        slow_starts: 0,
+        may_load_long: false,
         addresses: Vec::new(),
         units: row.units.iter().map(|unit| format!("{}={}", unit.kind, unit.id)).collect(),
         spec_version: row.spec_version.0,

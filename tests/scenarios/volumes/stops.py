@@ -603,8 +603,16 @@ def test_a_service_with_few_restarts_outlasts_the_start_of_its_database(cluster:
 
 def test_a_server_whose_data_has_outgrown_its_health_check_returns_after_a_backup(cluster: Cluster, directory: Path) -> None:
     check = ["--health-cmd", "test -e /loaded", "--health-interval", "500ms", "--health-retries", 2, "--stop-grace", "0s"]
-    cluster.create_container_service("db", "[ ! -e /data/large ] || sleep 3; touch /loaded", "--mount", "data:/data", *check)
-    (cluster.files("data") / "large").touch()
+    load = "[ ! -e /data/large ] || for part in $(seq 30); do md5sum /data/large; sleep 0.1; done; touch /loaded"
+    cluster.create_container_service("db", load, "--mount", "data:/data", *check)
+    (cluster.files("data") / "large").write_bytes(bytes(4 << 20))
     cluster.attempt(*backup(directory, "--stop"))
     assert transfer(cluster, "phase") == "done"
     wait_until("the server is healthy", lambda: cluster.running("db"))
+
+
+def test_a_task_with_data_that_only_hangs_is_stopped_each_time(cluster: Cluster) -> None:
+    check = ["--health-cmd", "false", "--health-interval", "500ms", "--health-retries", 2, "--restart-delay", "0s", "--detach"]
+    cluster.create_container_service("web", "echo >>/data/starts", "--mount", "data:/data", *check)
+    # With twice the time for each attempt, this would take over eight minutes.
+    wait_until("many tasks have started", lambda: len((cluster.files("data") / "starts").read_text()) >= 10)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
 from support.programs import expect, libraries_of
+from support.projects import Project, service
 from support.restic import PASSWORD
 from support.small_disk import disk_of, fill, small_disk
 from support.waiting import wait_until
@@ -235,6 +236,18 @@ def test_an_update_does_not_bring_back_a_log_that_the_running_server_has_left(cl
     with_log = ["--", "sh", "-c", script("--dir /data --appendonly yes")]
     expect(cluster.refusal("service", "update", "redis", "--monitor", "0", *with_log), "writes no append-only file in keys")
     assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "shipped"
+
+
+def test_a_rollback_does_not_bring_back_the_log_of_a_config_file(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    redis = service("keys:/data", "./redis.conf:/etc/redis.conf", script=script("/etc/redis.conf"), image="redis:1")
+    project.write({"redis": {**redis, "healthcheck": {"test": ["CMD", "redis-cli", "ping"]}}}, volumes={"keys": {}})
+    for setting in ("yes", "no"):
+        project.put("redis.conf", f"dir /data\nappendonly {setting}\n")
+        project.apply()
+    project.inside("redis", "redis-cli set order paid")
+    expect(cluster.refusal("service", "rollback", "shop-redis", "--monitor", "0"), "writes no append-only file in shop_keys")
+    assert project.inside("redis", "redis-cli get order") == "paid"
 
 
 def test_a_server_that_has_left_the_log_of_its_command_is_not_stopped(cluster: Cluster) -> None:

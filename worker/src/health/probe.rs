@@ -5,14 +5,17 @@ mod request;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use goat_core::model::{HealthCheck, HealthProbe};
 use nix::errno::Errno;
+use procfs::FromRead;
+use procfs::process::Io;
 
 use super::ProbeOutcome;
-use crate::runtime::docker::find_process;
+use crate::runtime::docker::processes_of;
 use crate::runtime::relay::TaskAddress;
 use crate::runtime::{Error, ExecOutput, Runtime, init_scripts};
 use crate::task::TaskMeta;
@@ -47,11 +50,26 @@ impl ProbeTarget {
 
     /// Whether the entrypoint of a database runs its init scripts. Their temporary server accepts no connection over TCP.
     pub(super) async fn is_initializing(&self) -> bool {
-        let Some(data) = self.runtime.volume_data() else { return false };
+        self.examine_processes(|processes| processes.iter().any(|it| init_scripts::is_initializing(it))).await
+    }
+
+    /// Returns the bytes that its processes have read, also from the kernel's cache.
+    pub(super) async fn read_bytes(&self) -> u64 {
+        let read_by = |process: &PathBuf| Some(Io::from_file(process.join("io")).ok()?.rchar);
+        self.examine_processes(move |processes| processes.iter().filter_map(read_by).sum()).await
+    }
+
+    /// Passes their directories in `/proc` to a function that blocks. There are none if the agent cannot see them.
+    async fn examine_processes<T: Default + Send + 'static>(
+        &self,
+        examine: impl FnOnce(&[PathBuf]) -> T + Send + 'static,
+    ) -> T {
+        let Some(data) = self.runtime.volume_data() else { return T::default() };
         let containers = data.task_containers().await.unwrap_or_default();
-        let Some(own) = containers.into_iter().find(|it| it.task == Some(self.meta.task)) else { return false };
-        let found = tokio::task::spawn_blocking(move || find_process(&own.container_id, init_scripts::is_initializing));
-        matches!(found.await, Ok(Ok(Some(_))))
+        let Some(own) = containers.into_iter().find(|it| it.task == Some(self.meta.task)) else { return T::default() };
+        let examined =
+            tokio::task::spawn_blocking(move || examine(&processes_of(&own.container_id).unwrap_or_default()));
+        examined.await.unwrap_or_default()
     }
 
     pub(super) async fn probe(&mut self, check: &HealthCheck) -> ProbeOutcome {

@@ -18,19 +18,6 @@ use goat_core::model::{FailureReason, HealthCheck};
 const FIRST_EAGER_MS: u64 = 50;
 /// Maximum interval of probes before the task is ready.
 const MAX_EAGER_MS: u64 = 5_000;
-/// The start period up to which [`with_patience`] goes.
-const MAX_PATIENCE_MS: u64 = 3_600_000;
-
-/// Doubles the time to the stop of a task that never passes, for each earlier one. Data can outgrow the time that a check allows.
-pub fn with_patience(check: HealthCheck, slow_starts: u32) -> HealthCheck {
-    let grace_ms = check.start_period_ms.max(check.interval_ms);
-    let allowed_ms = grace_ms.saturating_add(check.interval_ms.saturating_mul(check.retries.saturating_sub(1).into()));
-    let added_ms = allowed_ms.saturating_mul(2_u64.saturating_pow(slow_starts) - 1);
-    if added_ms == 0 {
-        return check;
-    }
-    HealthCheck { start_period_ms: grace_ms.saturating_add(added_ms).min(MAX_PATIENCE_MS.max(grace_ms)), ..check }
-}
 
 /// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,13 +118,6 @@ mod tests {
     fn check(interval_ms: u64, start_period_ms: u64, retries: u32) -> HealthCheck {
         let probe = HealthProbe::Tcp { port: 80 };
         HealthCheck { interval_ms, timeout_ms: interval_ms, start_period_ms, retries, ..health_check(probe) }
-    }
-
-    #[test]
-    fn each_slow_start_doubles_the_time_up_to_an_hour() {
-        let period_ms = |slow_starts| with_patience(check(10_000, 0, 3), slow_starts).start_period_ms;
-        // The third failure comes 20 s after the first, so these stop a task after 30, 60 and 120 s.
-        assert_eq!([0, 1, 2, 7, u32::MAX].map(period_ms), [0, 40_000, 100_000, 3_600_000, 3_600_000]);
     }
 
     /// Runs scripted probes (`+` passes, `-` fails, `?` is unknown) and returns the start time and the transition of

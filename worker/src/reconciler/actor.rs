@@ -64,6 +64,8 @@ pub(super) struct Actor {
     pub may_be_running: bool,
     /// The task has a memory limit, or may have one: a SIGKILL may come from the kernel's OOM killer.
     pub may_be_oom_killed: bool,
+    /// That of its request, which does not outlive the start.
+    pub may_load_long: bool,
 }
 
 impl Actor {

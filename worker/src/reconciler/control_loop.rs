@@ -290,7 +290,7 @@ impl Reconciler {
             archive_servers: assignment.archive_servers.clone(),
             volume_lives: assignment.volume_lives.clone(),
             records_use: assignment.records_use,
-            slow_starts: assignment.slow_starts,
+            may_load_long: assignment.may_load_long,
             secret_env: Vec::new(),
             outgoing_address: None,
             docker_name: assignment.docker_name.clone(),
@@ -328,6 +328,7 @@ impl Reconciler {
         let actor = Actor {
             record: record.clone(),
             may_be_oom_killed: request.as_ref().is_none_or(|request| request.spec.limits.memory_bytes > 0),
+            may_load_long: false,
             request,
             stages: Stages::new(runtime.clone(), files.clone(), networks.clone(), fencing.clone(), meters.clone()),
             runtime,

@@ -52,7 +52,7 @@ use images::pulled_images;
 use images::registry_credentials::RegistryCredentials;
 
 pub(crate) use daemon::daemon_info::can_deadlock;
-pub use daemon::proc_scan::{container_processes, find_process};
+pub use daemon::proc_scan::{container_processes, processes_of};
 
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 
@@ -280,7 +280,7 @@ impl Runtime for DockerRuntime {
     }
 
     async fn start(&self, request: &StartRequest, handle: &str) -> Result<Started, Error> {
-        container::redis_log::check_files(self, request).await?;
+        container::redis_log::check_files(self, request, handle).await?;
         let client = self.client()?;
         let options = None::<query::StartContainerOptions>;
         self.outage.start_requested(handle);

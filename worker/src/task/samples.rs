@@ -56,7 +56,7 @@ pub fn request(task: u64, spec: ServiceSpec) -> StartRequest {
         archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
-        slow_starts: 0,
+        may_load_long: false,
         secret_env: Vec::new(),
         outgoing_address: None,
         docker_name: None,

@@ -54,8 +54,8 @@ pub struct StartRequest {
     pub volume_lives: std::collections::HashMap<String, String>,
     /// Whether the node records the task with the volumes that tie it. The spec does not say that a service is global.
     pub records_use: bool,
-    /// Each doubles the time that the task gets to pass its health check.
-    pub slow_starts: u32,
+    /// Whether the task before it may have been stopped while it still loaded its data.
+    pub may_load_long: bool,
     /// The variables whose values are secrets. A stage of the start adds them.
     pub secret_env: Vec<(String, Secret)>,
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::job::{Error, Job, blocking};
-use crate::runtime::docker::find_process;
+use crate::runtime::docker::processes_of;
 use crate::task::TaskMeta;
 
 pub(super) async fn container_of(job: &Job<'_>, task: &TaskMeta) -> Result<Option<String>, Error> {
@@ -13,5 +13,5 @@ pub(super) async fn container_of(job: &Job<'_>, task: &TaskMeta) -> Result<Optio
 
 /// Returns the directory in `/proc` of a wanted process.
 pub(super) async fn find(container_id: String, is_wanted: fn(&Path) -> bool) -> Result<Option<PathBuf>, Error> {
-    blocking(move || Ok(find_process(&container_id, is_wanted)?)).await
+    blocking(move || Ok(processes_of(&container_id)?.into_iter().find(|process| is_wanted(process)))).await
 }

@@ -6,7 +6,7 @@ use crate::model::{ServiceSpec, Task};
 use crate::state::{Service, State};
 
 /// Time that a server gets to answer again after a transfer has let it start.
-const RETURN_MS: u64 = 120_000;
+const RETURN_MS: u64 = 600_000;
 
 impl State {
     /// Whether a task has ended while a transfer has interrupted a service that it can reach, or its own.

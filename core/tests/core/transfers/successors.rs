@@ -187,7 +187,7 @@ fn the_restarts_of_a_client_outlast_a_backup_of_its_stack_but_not_for_ever() {
         advance_to(&mut leader, TransferPhase::Done);
         if is_spared {
             assert!(restarts(&mut leader), "the database is still starting");
-            leader.settle_after(120_000);
+            leader.settle_after(600_000);
             assert!(!restarts(&mut leader));
         }
     }

@@ -112,7 +112,7 @@ pub(super) fn manager_message_samples() -> Vec<Vec<u8>> {
         archive_servers: Default::default(),
         volume_lives: Default::default(),
         records_use: false,
-        slow_starts: 0,
+        may_load_long: false,
         units: Vec::new(),
         addresses: Vec::new(),
     };

@@ -56,6 +56,7 @@ impl Actor {
         let is_ready = self.record.state >= TaskState::Running;
         let started_at_ms = self.record.started_at_ms.unwrap_or(self.record.at_ms);
         let mut prober = HealthProber::new(Arc::clone(&self.runtime), &self.record.meta, started_at_ms, is_ready);
+        prober.iter_mut().filter(|_| self.may_load_long).for_each(HealthProber::wait_while_reading);
         loop {
             let transition = tokio::select! {
                 biased;

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
-use crate::health::with_patience;
 use crate::reconciler::desired_action::{DesiredAction, StopRequest, wait_for_exit, wait_for_stop};
 use crate::reconciler::stages::Stage;
 use crate::runtime::{CreateOutcome, Error, Runtime};
@@ -60,6 +59,7 @@ impl Actor {
     }
 
     async fn try_start(&mut self, request: &mut StartRequest) -> Result<(), StartAborted> {
+        self.may_load_long = request.may_load_long;
         self.keep_image(request).await?;
         let stages = self.stages.clone();
         for stage in &stages.in_order {
@@ -256,6 +256,6 @@ async fn wait_for_release(is_held: &mut watch::Receiver<bool>) {
 }
 
 async fn create(runtime: &dyn Runtime, request: &mut StartRequest) -> Result<CreateOutcome, Error> {
-    request.meta.health = runtime.health_check(request).await?.map(|check| with_patience(check, request.slow_starts));
+    request.meta.health = runtime.health_check(request).await?;
     runtime.create(request).await
 }

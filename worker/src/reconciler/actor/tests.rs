@@ -66,6 +66,7 @@ fn harness(adopted: Option<TaskState>, probes: &str, stops_within_ms: u64) -> (H
         updates: updates_tx,
         may_be_running: false,
         may_be_oom_killed: false,
+        may_load_long: false,
     };
     (Harness { runtime, journal, desired_action, exit, updates, _dir: dir }, actor)
 }

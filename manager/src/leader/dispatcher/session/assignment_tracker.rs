@@ -196,7 +196,7 @@ fn items(state: &State, tasks: Vec<NodeTask<'_>>, trace_links: &TraceLinks) -> V
         assignment.archive_servers = goat_core::volumes::job_archives::archive_servers(state, spec).collect();
         let lives = goat_core::state::lives_of(state, task).into_iter();
         assignment.volume_lives = lives.map(|(name, life)| (name, life.to_string())).collect();
-        assignment.slow_starts = goat_core::volumes::node_data::slow_starts(state, task, spec);
+        assignment.may_load_long = goat_core::volumes::node_data::may_load_long(state, task, spec);
         assignment.records_use = state.counts_uses_of(spec);
         assignment.lease_policy = lease.policy.map(convert::WireEnum::wire_name).unwrap_or_default().into();
         assignment.unconfirmed_version = lease.unconfirmed_version.map_or(0, |version| version.0);

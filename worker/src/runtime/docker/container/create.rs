@@ -26,7 +26,6 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
     let name = container::name(request);
     volumes::check(runtime, request).await?;
     local_networks::check(runtime, request).await?;
-    redis_log::check_successor(runtime, request).await?;
     // Docker fills a volume for its first container. The next ones would find some files, and start before the rest is there.
     let names = local_mounts(&request.spec).map(|mount| request.source_of(mount)).collect();
     let fill_locks = runtime.fill_locks.lock_all(&names).await;
@@ -56,6 +55,7 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
             fill = None;
             resume::check_paths(runtime, request).await?;
             log_server::check_successor(runtime, request).await?;
+            redis_log::check_successor(runtime, request, &name).await?;
         }
         let error = match created {
             Ok(handle) if request.is_trial() => return Ok(CreateOutcome::Created { handle }),

@@ -1,40 +1,83 @@
 //! Keeps a Redis from starting with a new append-only file. It would ignore its dump, and overwrite that with its next save.
 
+use std::borrow::Cow;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 
-use goat_core::model::{FailureReason, Mount, redis};
+use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
+use futures::TryStreamExt;
+use goat_core::model::{FailureReason, Mount, ServiceSpec, redis};
 
 use crate::redis_directory::{has_only_dump, has_server_without_log, may_hide_log};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::inspect_volume;
+use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
 use crate::runtime::docker::volume_records::{bound_directory, mount_point};
 use crate::task::StartRequest;
 
+const MAX_CONFIG_BYTES: usize = 1 << 20;
 const MANUAL: &str = "see \"Turn on the append-only file\" in docs/backups.md";
 
 /// Fails if the task of an update would replace a server that writes no append-only file. That server runs on.
-pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+pub(super) async fn check_successor(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    container: &str,
+) -> Result<(), Error> {
     if !request.is_held || request.is_for_transfer() {
         return Ok(());
     }
-    // A config file may name any directory. The running server shows which one it has.
-    let writable = request.spec.mounts.iter().filter(|mount| !mount.read_only).map(|mount| (mount, Path::new("")));
-    let places = redis::only_mount(&request.spec).into_iter().chain(writable).collect();
+    let Some(spec) = spec_with_log(runtime, request, container).await else { return Ok(()) };
+    // A script may choose any directory. The running server shows which one it has.
+    let writable = spec.mounts.iter().filter(|mount| !mount.read_only).map(|mount| (mount, Path::new("")));
+    let places = redis::only_mount(&spec).into_iter().chain(writable).collect();
     let Some(source) = source_if(runtime, request, places, has_server_without_log).await? else { return Ok(()) };
     let problem = format!(
-        "the running Redis writes no append-only file in {source}, so one with `--appendonly yes` would lack its keys; {MANUAL}"
+        "the running Redis writes no append-only file in {source}, so one with `appendonly yes` would lack its keys; {MANUAL}"
     );
     Err(Error::failed(FailureReason::StartFailed, problem))
 }
 
+/// Returns the spec with the settings of the config file in the container, if its server reads an append-only file of the usual name.
+async fn spec_with_log<'a>(
+    runtime: &DockerRuntime,
+    request: &'a StartRequest,
+    container: &str,
+) -> Option<Cow<'a, ServiceSpec>> {
+    let mut spec = Cow::Borrowed::<ServiceSpec>(&request.spec);
+    // A file that cannot be read, such as a link, must not prevent a start.
+    if let Some(path) = redis::config_file(&spec)
+        && let Some(config) = read_text(runtime, container, &path.to_string_lossy()).await
+    {
+        spec = Cow::Owned(redis::with_config(&spec, &config));
+    }
+    Some(spec).filter(|spec| redis::has_log(spec) && !redis::renames_log(spec))
+}
+
+async fn read_text(runtime: &DockerRuntime, container: &str, path: &str) -> Option<String> {
+    let options = DownloadFromContainerOptionsBuilder::default().path(path).build();
+    let client = runtime.client().ok()?;
+    let download = async {
+        let mut parts = pin!(client.download_from_container(container, Some(options)));
+        let mut archive = Vec::new();
+        while let Some(part) = parts.try_next().await?.filter(|_| archive.len() < MAX_CONFIG_BYTES) {
+            archive.extend_from_slice(&part);
+        }
+        Ok(archive)
+    };
+    let archive = with_timeout(timeouts::INSPECT, download).await.ok()?;
+    std::io::read_to_string(tar::Archive::new(&archive[..]).entries().ok()?.next()?.ok()?).ok()
+}
+
 /// Runs just before the start, since the task before this one writes its dump as it stops.
-pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
+pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest, container: &str) -> Result<(), Error> {
+    let Some(spec) = spec_with_log(runtime, request, container).await else { return Ok(()) };
     let lacks_log = |dir: &Path| has_only_dump(dir) && !may_hide_log(dir);
-    let places = Vec::from_iter(redis::only_mount(&request.spec));
+    let places = Vec::from_iter(redis::only_mount(&spec));
     let Some(source) = source_if(runtime, request, places, lacks_log).await? else { return Ok(()) };
     let problem = format!(
-        "with `--appendonly yes`, Redis would ignore its dump in {source}, and overwrite it; start it without that option, and then \
+        "with `appendonly yes`, Redis would ignore its dump in {source}, and overwrite it; start it without that option, and then \
          {MANUAL}"
     );
     Err(Error::failed(FailureReason::StartFailed, problem))
@@ -47,10 +90,6 @@ async fn source_if(
     places: Vec<(&Mount, &Path)>,
     condition: fn(&Path) -> bool,
 ) -> Result<Option<String>, Error> {
-    let spec = &request.spec;
-    if !redis::has_log(spec) || redis::renames_log(spec) {
-        return Ok(None);
-    }
     for (mount, part) in places {
         let Some(root) = directory_of(runtime, request, mount).await? else { continue };
         let dir = root.join(&mount.subpath).join(part);

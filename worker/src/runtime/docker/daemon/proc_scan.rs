@@ -141,15 +141,16 @@ pub fn container_processes(proc: &Path, mut each: impl FnMut(i32, &str)) -> io::
     result
 }
 
-/// Returns the directory in `/proc` of a wanted process of a container. Blocks.
-pub fn find_process(container_id: &str, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
+/// Returns the directories in `/proc` of a container's processes. Blocks.
+pub fn processes_of(container_id: &str) -> io::Result<Vec<PathBuf>> {
     let mut processes = Vec::new();
     container_processes(Path::new("/proc"), |pid, container| {
         if container_id == container {
             processes.push(PathBuf::from(format!("/proc/{pid}")));
         }
     })?;
-    Ok(processes.into_iter().find(|process| is_wanted(process)))
+    processes.dedup();
+    Ok(processes)
 }
 
 /// Whether a process has ended since it was listed, or belongs to another user under `hidepid`.
