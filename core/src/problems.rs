@@ -3,5 +3,6 @@
 pub mod alerts;
 pub mod backups;
 pub mod copies;
+pub mod paths;
 pub mod routes;
 pub mod warnings;

@@ -315,10 +315,13 @@ pub fn path_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
 /// Returns a path of the nodes through which two services of a stack exchange data, unless a mount says that all nodes have that data.
 pub fn common_path<'a>(one: &'a ServiceSpec, other: &'a ServiceSpec) -> Option<&'a str> {
     let written_for = |writer: &'a ServiceSpec, reader: &'a ServiceSpec| {
-        // A directory above the written one does not count, since monitors mount those.
-        let is_inside = |inner: &Mount, outer: &Mount| Path::new(&inner.source).starts_with(&outer.source);
+        // Monitors mount the root.
+        let overlaps = |own: &Mount, its: &Mount| {
+            let [own, its] = [own, its].map(|mount| Path::new(&mount.source));
+            its.starts_with(own) || (own.starts_with(its) && its.parent().is_some())
+        };
         let mut reading = path_mounts(writer).flat_map(|own| reader.mounts.iter().map(move |its| (own, its)));
-        reading.find(|(own, its)| !own.is_shared && !its.is_shared && is_inside(its, own)).map(|(own, _)| &*own.source)
+        reading.find(|(own, its)| !own.is_shared && !its.is_shared && overlaps(own, its)).map(|(own, _)| &*own.source)
     };
     let are_peers = one.stack().is_some() && one.stack() == other.stack() && one.name != other.name;
     if !are_peers || [one, other].iter().any(|spec| spec.mode == Mode::Global) {

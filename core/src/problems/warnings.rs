@@ -7,6 +7,7 @@
 use std::ops::Bound;
 use std::time::Duration;
 
+use super::paths;
 use crate::model::text::truncated;
 use crate::model::{Availability, Mode, Run, RunState, ServiceId, Task, TaskState, UpdateState};
 use crate::orchestrator::status::{Convergence, ServiceStatus, SlotReport, SlotStatus};
@@ -88,6 +89,10 @@ impl ServiceWarnings {
             None => {
                 self.cost += if service.spec.mode == Mode::Global { state.nodes().len() } else { 0 };
                 self.add(Severity::Job, service, last_run_warning(state, service));
+                if paths::writes_path(service) {
+                    self.cost += state.services().count();
+                    self.add(Severity::Degraded, service, paths::warning(state, service));
+                }
                 if !needs_examination(state, service) {
                     return true;
                 }

@@ -64,12 +64,14 @@ def test_services_that_share_a_path_run_together_or_get_a_warning(cluster: Clust
     media = directory / "media"
     media.mkdir()
     services = {"web": service(f"{media}:/media"), "thumbnails": service(f"{media}:/in"), "nginx": service(f"{media}:/srv:ro")}
+    services["backup"] = service(f"{directory}:/all:ro")
     project.write(services)
     assert "both mount" not in project.apply()
     (home,) = {task["node"] for name in services for task in cluster.running(f"shop-{name}")}
     services["nginx"]["deploy"]["placement"] = {"constraints": [f"node.hostname != {home}"]}
     project.write(services)
     expect(project.apply(), f'both mount "{media}", and each sees the files of its own node')
+    expect(cluster.goatctl("status"), "and shop-nginx on", f'both mount "{media}"')
 
 
 def test_a_service_starts_where_its_step_has_written_its_path(cluster: Cluster, directory: Path) -> None:

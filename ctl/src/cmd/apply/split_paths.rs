@@ -1,10 +1,10 @@
-//! Names the services of a stack that share a path, and run on different nodes. Unless the path is on a server, each has its own files.
+//! Names the services of a stack that share a path, and run on different nodes.
 
 use std::collections::BTreeSet;
 
-use goat_core::model::text::list;
 use goat_core::model::volume::common_path;
 use goat_core::model::{ServiceSpec, TaskState};
+use goat_core::problems::paths::split_text;
 use goat_proto::v1::ListTasksRequest;
 
 use crate::client::Client;
@@ -18,16 +18,9 @@ pub(super) async fn warn(client: &Client, stack: &Stack) {
         for other in stack.services[at + 1..].iter().map(|it| &it.spec) {
             let Some(path) = common_path(one, other).filter(|path| !named.contains(path)) else { continue };
             let (own, its) = (nodes_of(client, one).await, nodes_of(client, other).await);
-            if !own.is_empty() && !its.is_empty() && own != its {
+            if let Some(text) = split_text(path, &own, &other.name, &its) {
                 named.insert(path);
-                print_stderr(&format!(
-                    "warning: {} on {} and {} on {} both mount {path:?}, and each sees the files of its own node; give both the \
-                     constraint `node.hostname == NODE`, or add `consistency: shared` to the mount if the path is on a server",
-                    one.name,
-                    list(&own),
-                    other.name,
-                    list(&its)
-                ));
+                print_stderr(&format!("warning: {} {text}", one.name));
             }
         }
     }
