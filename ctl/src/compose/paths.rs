@@ -378,6 +378,10 @@ fn add(
             if !path.exists() {
                 field.warn(format!("{relative} does not exist, so it has only what is mounted inside it"));
             }
+            // Elasticsearch has its data below /usr/share, and Traefik its certificates below /etc.
+            if !mount.read_only && (Path::new(&mount.target).ends_with("data") || path.join("acme.json").exists()) {
+                field.warn("is mounted read-only at this target; add `rw` if the program writes there, or else `ro`");
+            }
             let packed = archive::pack(path, &Selection::read_only(covered))?;
             packed.link_warning(relative).iter().for_each(|text| field.warn(text));
             spec.files.push(file(packed.compress("")?)?);

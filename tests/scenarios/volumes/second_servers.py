@@ -26,12 +26,30 @@ def project(shared_cluster: Cluster, directory: Path) -> Project:
 
 def test_another_profile_does_not_start_a_variant_of_the_running_server(project: Project) -> None:
     services = {name: service("data:/data", profiles=[name]) for name in ("small", "big")}
-    project.write({**services, "tools": service("data:/files", profiles=["tools"])}, volumes={"data": {}})
+    services["worker"] = service("data:/data", script=f": work; {IDLE}", profiles=["tools"])
+    project.write(services, volumes={"data": {}})
     project.apply("--profile", "small")
     project.apply("--profile", "tools")
     expect(project.refusal("--profile", "big", "--prune"), "would both write the volume shop_data", "`goatctl service rm shop-small`")
     project.cluster.goatctl("service", "rm", "shop-small")
     project.apply("--profile", "big")
+
+
+@pytest.mark.parametrize("target", ["/var/lib/postgresql/data", "/data"])
+def test_a_variant_with_another_image_is_refused_on_a_database_and_else_named(project: Project, target: str) -> None:
+    project.cluster.add_image("postgis:1")
+    small, big = (service(f"data:{target}", profiles=[name]) for name in ("small", "big"))
+    project.write({"small": small, "big": {**big, "image": "postgis:1"}}, volumes={"data": {}})
+    project.apply("--profile", "small")
+    run = project.apply if target == "/data" else project.refusal
+    expect(run("--profile", "big"), "shop-small runs on without its profile")
+
+
+def test_a_database_for_tests_does_not_inherit_the_volume_of_the_real_one(project: Project) -> None:
+    db = service("data:/var/lib/postgresql/data")
+    project.write({"db": db, "test": {"extends": {"service": "db"}, "profiles": ["test"]}}, volumes={"data": {}})
+    project.apply()
+    expect(project.refusal("--profile", "test"), "shop-test and shop-db would both write", "two servers damage one database")
 
 
 @pytest.mark.parametrize("is_path", [False, True])
@@ -77,21 +95,21 @@ def test_an_image_that_has_moved_its_volume_outwards_needs_force(project: Projec
 
 
 @pytest.mark.parametrize("mount", ["./etc/redis.conf:/etc/redis/redis.conf", "./etc:/etc/redis:ro"])
-def test_a_config_file_turns_on_the_log_of_redis_only_with_force(project: Project, mount: str) -> None:
+def test_a_config_file_does_not_let_redis_start_without_its_dump(project: Project, mount: str) -> None:
     project.write({"db": service("data:/data", mount, script=f": redis-server /etc/redis/redis.conf; {IDLE}")}, volumes={"data": {}})
     project.put("etc/redis.conf", "# appendonly yes\nappendonly no\n")
     project.apply()
+    project.inside("db", "echo keys >/data/dump.rdb")
+    project.cluster.goatctl("stack", "rm", "shop")
     project.put("etc/redis.conf", "appendonly no\nappendonly yes\n")
-    expect(project.refusal(), "/etc/redis/redis.conf of shop-db gets `appendonly yes`")
-    project.apply("--force")
-    project.put("etc/redis.conf", "appendonly yes\nmaxmemory 1gb\n")
-    project.apply()
+    expect(project.refusal(), "Redis would ignore its dump in shop_data")
 
 
-def test_a_single_file_of_sqlite_gets_a_warning(project: Project) -> None:
+def test_data_that_would_be_read_only_gets_a_warning(project: Project) -> None:
     project.put("db.sqlite3", "SQLite format 3\0rows")
-    project.write({"web": service("./db.sqlite3:/app/db.sqlite3")})
-    expect(project.apply("--dry-run"), "a single file is mounted read-only")
+    project.put("index/node.lock", "")
+    project.write({"web": service("./db.sqlite3:/app/db.sqlite3", "./index:/usr/share/elasticsearch/data")})
+    expect(project.apply("--dry-run"), "a single file is mounted read-only", "is mounted read-only at this target")
 
 
 def test_a_move_names_the_port_that_leaves_its_node(project: Project) -> None:
