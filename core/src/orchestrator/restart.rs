@@ -69,7 +69,7 @@ pub fn decide_restart(policy: &RestartPolicy, ended: &Task, random: u64) -> Rest
 /// Like [`decide_restart`], for a service that is no job. `max_attempts` does not hold while a transfer may be the cause.
 pub(super) fn decide_in_service(state: &State, service: &Service, ended: &Task, random: u64) -> RestartDecision {
     let policy = &service.spec.restart;
-    if policy.max_attempts.is_none() || !state.may_lack_server(&service.spec, ended) {
+    if policy.max_attempts.is_none() || !state.may_lack_server(service, ended) {
         return decide_restart(policy, ended, random);
     }
     // Without a limit, a policy that has no delay would restart its task all the time.

@@ -10,19 +10,25 @@ const RETURN_MS: u64 = 600_000;
 
 impl State {
     /// Whether a task has ended while a transfer has interrupted a service that it can reach, or its own.
-    pub(crate) fn may_lack_server(&self, spec: &ServiceSpec, ended: &Task) -> bool {
-        let Some(ended_ms) = ended.finished_at_ms.filter(|_| spec.job.is_none()) else { return false };
-        // A later change must not revive a slot that was given up.
-        let existed = |it: &Service| self.revisions(it.id).last().is_some_and(|last| last.started_at_ms <= ended_ms);
-        let volumes = self.transfers().filter(|row| interrupts_at(row, ended_ms)).flat_map(|row| &row.volumes);
-        volumes.flat_map(|name| self.services_mounting(name)).any(|it| existed(it) && can_reach(spec, &it.spec))
+    pub(crate) fn may_lack_server(&self, client: &Service, ended: &Task) -> bool {
+        let Some(ended_ms) = ended.finished_at_ms.filter(|_| client.spec.job.is_none()) else { return false };
+        self.transfers().any(|row| {
+            let end_ms = if row.is_active() { u64::MAX } else { row.phase_since_ms };
+            // The transfer has not interrupted a later revision. Nor must that revive a slot that was given up.
+            let has_met = |it: &Service| {
+                self.revisions(it.id).last().is_some_and(|last| last.started_at_ms <= end_ms.min(ended_ms))
+            };
+            let mut servers = row.volumes.iter().flat_map(|name| self.services_mounting(name));
+            !is_dump(row)
+                && (row.started_at_ms..=end_ms.saturating_add(RETURN_MS)).contains(&ended_ms)
+                && has_met(client)
+                && servers.any(|server| has_met(server) && can_reach(&client.spec, &server.spec))
+        })
     }
 }
 
-fn interrupts_at(row: &Transfer, at_ms: u64) -> bool {
-    let is_dump = matches!(&row.work, TransferWork::Backup(it) if matches!(it.method, BackupMethod::Dump { .. }));
-    let until_ms = if row.is_active() { u64::MAX } else { row.phase_since_ms.saturating_add(RETURN_MS) };
-    !is_dump && (row.started_at_ms..=until_ms).contains(&at_ms)
+fn is_dump(row: &Transfer) -> bool {
+    matches!(&row.work, TransferWork::Backup(it) if matches!(it.method, BackupMethod::Dump { .. }))
 }
 
 fn can_reach(client: &ServiceSpec, server: &ServiceSpec) -> bool {
