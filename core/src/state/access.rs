@@ -4,16 +4,16 @@
 //! comes between the check of a spec and its effect.
 
 mod confinement;
+pub(super) mod deployer;
 mod ownership;
 
 use super::apply::{Apply, ApplyResult};
-use super::command::{AccessChange, Action, Answer, FileChange, Refusal, member_action};
-use super::{Client, Settings, State, audit, clients, images, revisions};
+use super::command::{AccessChange, Action, Answer, Refusal};
+use super::{Client, Settings, State, audit, clients, images};
 use crate::model::access::{ClientRole, Grant, Requester, RequesterKind};
 use crate::model::audit::{AuditOutcome, AuditRecord, invalid_field};
-use crate::model::network::NetworkChange;
-use crate::model::{FileKind, ImageChange, ServiceId, ServiceSpec, Task, TaskId};
-use ownership::Scope;
+use crate::model::{FileKind, Task};
+pub(super) use ownership::Scope;
 
 /// The reason why a client may not do something.
 pub type Denial = String;
@@ -42,6 +42,11 @@ pub fn grant_of(by: &Requester, client: Option<&Client>, settings: Settings) -> 
 /// Returns the denial of something that needs a stronger role.
 pub fn needs_role(role: ClientRole) -> Denial {
     format!("this needs the role {}", role.as_str())
+}
+
+/// Denies an action to a deployer.
+pub(super) fn only_admins() -> Result<(), Denial> {
+    Err(needs_role(ClientRole::Admin))
 }
 
 impl State {
@@ -75,21 +80,29 @@ impl State {
     }
 }
 
+/// The columns of the table of actions that a client's request passes through.
+#[derive(Clone, Copy)]
+pub(super) struct RequestRules {
+    pub authorize_deployer: fn(&Scope<'_>, &Action) -> Result<(), Denial>,
+    pub summarize: fn(&State, &Action) -> Vec<AuditRecord>,
+    pub execute: fn(&mut Apply<'_>, &Action) -> ApplyResult,
+}
+
 pub(super) fn apply_request(
     apply: &mut Apply<'_>,
     by: &Requester,
     action: &Action,
-    execute: fn(&mut Apply<'_>, &Action) -> ApplyResult,
+    rules: RequestRules,
 ) -> ApplyResult {
     if let Action::ChangeAccess(AccessChange::Record(record)) = action {
         audit::append(apply, by, record.clone());
         return Ok(Answer::Nothing);
     }
-    let mut records = audit::summarize(apply.state, action);
-    let result = authorize(apply.state, by, action).and_then(|grant| {
+    let mut records = (rules.summarize)(apply.state, action);
+    let result = authorize(apply.state, by, action, rules).and_then(|grant| {
         clients::check_request(apply.state, by, action)?;
         let new_image = images::added_digest(apply.state, action);
-        let answer = execute(apply, action)?;
+        let answer = (rules.execute)(apply, action)?;
         if let Some(digest) = new_image {
             images::set_stacks(apply, digest, grant.stacks);
         }
@@ -111,7 +124,7 @@ pub(super) fn apply_request(
     result
 }
 
-fn authorize(state: &State, by: &Requester, action: &Action) -> Result<Grant, Refusal> {
+fn authorize(state: &State, by: &Requester, action: &Action, rules: RequestRules) -> Result<Grant, Refusal> {
     let denied = |client, reason| Refusal::Denied { client, reason };
     let grant =
         grant_of(by, state.client(&by.name), state.settings()).map_err(|reason| denied(by.name.clone(), reason))?;
@@ -121,82 +134,8 @@ fn authorize(state: &State, by: &Requester, action: &Action) -> Result<Grant, Re
     } else if is_own_renewal {
         Ok(())
     } else {
-        state.within_scope(&grant, |scope| authorize_deployer(scope, action))
+        state.within_scope(&grant, |scope| (rules.authorize_deployer)(scope, action))
     };
     checked.map_err(|reason| denied(format!("{} ({grant})", by.name), reason))?;
     Ok(grant)
-}
-
-#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-fn authorize_deployer(scope: &Scope<'_>, action: &Action) -> Result<(), Denial> {
-    let of_task = |id: &TaskId| scope.state.task(*id).map_or(Ok(()), |task| scope.service(task.service).map(drop));
-    match action {
-        Action::CreateService { id, spec, .. } | Action::UpdateService { id, spec, .. } => check_spec(scope, *id, spec),
-        Action::RestoreServices { changes, .. } => changes.iter().try_for_each(|change| match &change.spec {
-            Some(spec) => check_spec(scope, change.id, spec),
-            None => scope.service(change.id).map(drop),
-        }),
-        Action::RollBackService { id, to, .. } => {
-            scope.service(*id)?;
-            // An earlier revision may have what an administrator has taken away since.
-            revisions::rollback_spec(scope.state, *id, *to).map_or(Ok(()), |spec| check_spec(scope, *id, spec))
-        }
-        Action::ScaleService { id, .. }
-        | Action::RemoveService { id }
-        | Action::SetUpdatePaused { id, .. }
-        | Action::StartRun { id, .. }
-        | Action::StopRun { id } => scope.service(*id).map(drop),
-        Action::StopTask { id, .. } | Action::RestartTask { id } => of_task(id),
-        Action::ChangeFiles(FileChange::Create { file }) => scope.check_new_file(file.kind, &file.name, &file.labels),
-        Action::ChangeFiles(FileChange::SetLabels { kind, name, labels }) => {
-            scope.check_file(*kind, name).and_then(|()| scope.check_label(labels))
-        }
-        Action::ChangeFiles(FileChange::Remove { kind, name, .. }) => scope.check_file(*kind, name),
-        Action::ChangeNetworks(NetworkChange::Create(new)) => scope.check_new_network(new),
-        Action::ChangeNetworks(NetworkChange::Remove { name }) => scope.check_network(name),
-        Action::ChangeImages(ImageChange::Add { image }) => scope.check_push(image),
-        Action::ChangeImages(ImageChange::Remove { reference }) => scope.check_image_removal(reference),
-        Action::RemoveVolume { name, .. } => scope.check_volume(name),
-        Action::ReportVolumes { found, .. } => found.iter().try_for_each(|volume| scope.check_volume(&volume.name)),
-        Action::SetAvailability { .. }
-        | Action::DrainNode { .. }
-        | Action::SetNodeLabels { .. }
-        | Action::SetNodeState { .. }
-        | Action::RevokeNode { .. }
-        | Action::RemoveNode { .. }
-        | Action::AddManager { .. }
-        | Action::SetManager { .. }
-        | Action::SetManagerAddress { .. }
-        | Action::RotateJoinSecret { .. }
-        | Action::AnnounceAuthority { .. }
-        | Action::IssueClient { .. }
-        | Action::RevokeClient { .. }
-        | Action::Freeze { .. }
-        | Action::StopFreeze
-        | Action::SetFormat { .. }
-        | Action::Requested { .. }
-        | Action::ChangeAccess(..)
-        | Action::ChangeSettings(..)
-        | Action::ChangeCertificates(..)
-        | Action::ChangeTransfers(..)
-        | Action::ChangeWebhook(..)
-        | Action::ChangeFiles(
-            FileChange::SetKey { .. } | FileChange::RotateKey { .. } | FileChange::Reencrypt { .. },
-        )
-        | Action::ChangeImages(
-            ImageChange::SetKeepers { .. } | ImageChange::Report { .. } | ImageChange::Collect { .. },
-        )
-        | member_action!() => Err(needs_role(ClientRole::Admin)),
-        #[cfg(debug_assertions)]
-        Action::ProbeFormat { .. } => Err(needs_role(ClientRole::Admin)),
-    }
-}
-
-/// A deployer may scale and restart any service of its stacks, also one whose spec only an administrator could write.
-fn check_spec(scope: &Scope<'_>, id: ServiceId, spec: &ServiceSpec) -> Result<(), Denial> {
-    let current = scope.service(id)?.filter(|row| !row.removed).map(|row| &*row.spec);
-    if current.is_some_and(|current| ServiceSpec { mode: current.mode, ..spec.clone() } == *current) {
-        return Ok(());
-    }
-    confinement::check(scope, spec, current).map_err(|reason| format!("{:.80}: {reason}", spec.name))
 }

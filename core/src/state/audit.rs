@@ -3,7 +3,7 @@
 //! Requests that were carried out and refused ones have a limit each, so refusals displace no change. A client that has half of
 //! either part displaces only its own entries.
 
-mod summary;
+pub(super) mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use super::apply::Apply;
 use super::keys::Key;
 use crate::model::access::Requester;
 use crate::model::audit::{AuditEntry, AuditOutcome, AuditRecord, MAX_DONE_ENTRIES, MAX_REFUSED_ENTRIES};
-pub(super) use summary::summarize;
 
 /// The table, with its indexes.
 #[derive(Debug, Clone, Default)]

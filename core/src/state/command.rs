@@ -332,29 +332,6 @@ pub enum Action {
     },
 }
 
-/// The pattern of the actions that only managers and workers cause, and that therefore have no right and no words in the audit log.
-macro_rules! member_action {
-    () => {
-        Action::InitCluster { .. }
-            | Action::Recover { .. }
-            | Action::BootstrapFromSnapshot { .. }
-            | Action::RegisterNode { .. }
-            | Action::ReconcileWorker { .. }
-            | Action::UpdateInventory { .. }
-            | Action::UpdateFreeDisk { .. }
-            | Action::ReportTasks { .. }
-            | Action::ConfirmLeases { .. }
-            | Action::InitSecurity { .. }
-            | Action::AdvanceRotation { .. }
-            | Action::GiveUpUnleased { .. }
-            | Action::EndFreeze { .. }
-            | Action::SettleLeaseScale { .. }
-            | Action::FinishRestore { .. }
-            | Action::Plan { .. }
-    };
-}
-pub(super) use member_action;
-
 /// The change of one service in [`Action::RestoreServices`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceChange {

@@ -1,10 +1,10 @@
-//! The oldest format that can hold a row or a command.
+//! The oldest format that can hold a row or a part of a command. That of an action is in `actions.rs`.
 //!
 //! Every variant is named here. A default would send a new one to managers that cannot read it.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::SettingsChange;
-use super::command::{AccessChange, Action, Command, FileChange, Outcome, Step};
+use super::command::{AccessChange, Command, FileChange, Outcome, Step};
 use crate::codec::{FIRST_FORMAT, LIVES_FORMAT, SAFETY_FORMAT, SECOND_RELEASE_FORMAT, Versioned, is_default};
 use crate::model::audit::AuditEntry;
 use crate::model::backup::{BackupSettings, CompletedBackup, VolumeBackups};
@@ -48,6 +48,10 @@ macro_rules! format_by_variant {
 
 format_by_variant! {
     AccessChange { IssueClient | SetGrant | Record => SAFETY_FORMAT, }
+    Availability {
+        Active | Drain => FIRST_FORMAT,
+        Pause => SECOND_RELEASE_FORMAT,
+    }
     CertificateChange { SetAccountKey | Upload | Remove | Retry | BeginOrder | CompleteOrder | Fail => SAFETY_FORMAT, }
     FileChange {
         SetKey | Create | Remove | RotateKey | Reencrypt => SECOND_RELEASE_FORMAT,
@@ -240,82 +244,14 @@ impl Versioned for Node {
 
 impl Versioned for Outcome {}
 
-#[cfg(debug_assertions)]
-use crate::codec::NEXT_FORMAT;
-
 impl Versioned for Command {
     fn format(&self) -> u8 {
         self.action.format()
     }
 }
 
-impl Versioned for Action {
-    fn format(&self) -> u8 {
-        match self {
-            Action::Requested { action, .. } => action.format().max(SAFETY_FORMAT),
-            Action::ChangeAccess(change) => change.format(),
-            Action::ChangeCertificates(change) => change.format(),
-            Action::ChangeFiles(change) => change.format(),
-            Action::ChangeImages(change) => change.format(),
-            Action::ChangeNetworks(change) => change.format(),
-            Action::ChangeSettings(change) => change.format(),
-            Action::ChangeTransfers(change) => change.format(),
-            Action::ChangeWebhook(change) => change.format(),
-            #[cfg(debug_assertions)]
-            Action::ProbeFormat { .. } => NEXT_FORMAT,
-            Action::ReportVolumes { found, .. } if found.iter().any(volume::FoundVolume::has_records) => LIVES_FORMAT,
-            Action::ReportVolumes { .. } | Action::ConfirmLeases { .. } | Action::GiveUpUnleased { .. } => {
-                SAFETY_FORMAT
-            }
-            Action::SettleLeaseScale { .. }
-            | Action::UpdateFreeDisk { .. }
-            | Action::RemoveVolume { .. }
-            | Action::SetAvailability { availability: Availability::Pause, .. }
-            | Action::StartRun { .. }
-            | Action::StopRun { .. }
-            | Action::StopTask { .. }
-            | Action::RestartTask { .. }
-            | Action::RollBackService { .. }
-            | Action::SetUpdatePaused { .. }
-            | Action::StopFreeze
-            | Action::IssueClient { .. }
-            | Action::RevokeClient { .. }
-            | Action::RevokeNode { .. }
-            | Action::SetNodeLabels { .. } => SECOND_RELEASE_FORMAT,
-            Action::UpdateService { force: true, spec, .. } => spec.format().max(SECOND_RELEASE_FORMAT),
-            Action::CreateService { spec, note, .. } | Action::UpdateService { spec, note, .. } => {
-                spec.format().max(note.format())
-            }
-            Action::RestoreServices { changes, note } => {
-                let specs = changes.iter().filter_map(|change| change.spec.as_ref());
-                specs.map(|spec| spec.format()).fold(note.format(), u8::max)
-            }
-            Action::RegisterNode { inventory, .. } | Action::UpdateInventory { inventory, .. } => inventory.format(),
-            Action::Plan { steps } => steps.iter().map(Versioned::format).max().unwrap_or(FIRST_FORMAT),
-            Action::InitCluster { .. }
-            | Action::ScaleService { .. }
-            | Action::RemoveService { .. }
-            | Action::SetAvailability { availability: Availability::Active | Availability::Drain, .. }
-            | Action::DrainNode { .. }
-            | Action::RemoveNode { .. }
-            | Action::AddManager { .. }
-            | Action::SetManager { .. }
-            | Action::SetManagerAddress { .. }
-            | Action::Recover { .. }
-            | Action::BootstrapFromSnapshot { .. }
-            | Action::RotateJoinSecret { .. }
-            | Action::AnnounceAuthority { .. }
-            | Action::ReconcileWorker { .. }
-            | Action::ReportTasks { .. }
-            | Action::InitSecurity { .. }
-            | Action::AdvanceRotation { .. }
-            | Action::SetNodeState { .. }
-            | Action::Freeze { .. }
-            | Action::EndFreeze { .. }
-            | Action::FinishRestore { .. }
-            | Action::SetFormat { .. } => FIRST_FORMAT,
-        }
-    }
+pub(super) fn of_found_volumes(found: &[volume::FoundVolume]) -> u8 {
+    if found.iter().any(volume::FoundVolume::has_records) { LIVES_FORMAT } else { SAFETY_FORMAT }
 }
 
 impl Versioned for Step {

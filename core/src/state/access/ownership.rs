@@ -22,7 +22,7 @@ use crate::state::{Service, State};
 type Labels = BTreeMap<String, String>;
 
 /// The stacks of a deployer, among all others.
-pub(super) struct Scope<'a> {
+pub(in crate::state) struct Scope<'a> {
     pub state: &'a State,
     grant: &'a Grant,
     /// The stacks of services and of clients that are not the deployer's.

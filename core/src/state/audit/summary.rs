@@ -5,98 +5,15 @@ use crate::model::audit::{AuditRecord, words};
 use crate::model::certificate::CertificateChange;
 use crate::model::network::NetworkChange;
 use crate::model::notice::WebhookChange;
-use crate::model::text::{list, rough_duration};
+use crate::model::text::list;
 use crate::model::transfer::TransferChange;
-use crate::model::{Availability, ImageChange, NodeId, ServiceId, ServiceSpec, TaskId};
+use crate::model::{ImageChange, NodeId, ServiceId, ServiceSpec, TaskId};
 use crate::spec_diff::changed_fields;
-use crate::state::command::{AccessChange, Action, FileChange, member_action};
+use crate::state::command::{AccessChange, FileChange};
 use crate::state::{SettingsChange, State};
 
-/// Returns a record for each object that the action changes.
-#[allow(clippy::too_many_lines, reason = "a table")]
-pub(in crate::state) fn summarize(state: &State, action: &Action) -> Vec<AuditRecord> {
-    let is_same = |id, spec: &ServiceSpec| state.service(id).is_some_and(|row| *row.spec == *spec);
-    let node = |action: &str, id: &NodeId| AuditRecord::new(action, node_name(state, *id));
-    let manager = |action: &str, id: &u64| {
-        AuditRecord::new(action, state.manager(*id).map_or_else(|| id.to_string(), |row| row.name.clone()))
-    };
-    let record = match action {
-        Action::RestoreServices { changes, .. } => {
-            return changes.iter().map(|change| of_spec(state, change.id, change.spec.as_deref())).collect();
-        }
-        Action::UpdateService { id, spec, force: true, .. } if is_same(*id, spec) => {
-            service(state, "service restart", *id)
-        }
-        Action::CreateService { id, spec, .. } | Action::UpdateService { id, spec, .. } => {
-            of_spec(state, *id, Some(spec))
-        }
-        Action::RemoveService { id } => of_spec(state, *id, None),
-        Action::ScaleService { id, replicas } => {
-            let before = state.service(*id).map_or(0, |row| row.spec.replicas());
-            service(state, "service scale", *id).with_detail(format_args!("from {before} to {replicas}"))
-        }
-        Action::RollBackService { id, to, .. } => service(state, "service rollback", *id)
-            .with_detail(to.map(|number| format!("to revision {number}")).unwrap_or_default()),
-        Action::SetUpdatePaused { id, paused } => service(state, words::of_pause(*paused), *id),
-        Action::StartRun { id, .. } => service(state, "job run", *id),
-        Action::StopRun { id } => service(state, "job stop", *id),
-        Action::StopTask { id, .. } => task(state, "task stop", *id),
-        Action::RestartTask { id } => task(state, "task restart", *id),
-
-        Action::SetAvailability { node: id, availability } => node(words::of_availability(*availability), id),
-        Action::DrainNode { node: id, .. } => node(words::of_availability(Availability::Drain), id),
-        Action::SetNodeLabels { node: id, set, remove } => {
-            node("node label", id).with_detail(list(set.keys().chain(remove)))
-        }
-        Action::RemoveNode { node: id } => node("node rm", id),
-        Action::RevokeNode { node: id } => node("node rm", id).with_detail("its certificate is revoked"),
-        Action::SetNodeState { node: id, .. } => node("node rm", id).with_detail("declared as powered off"),
-        Action::AddManager { name, address } => AuditRecord::new("manager join", name).with_detail(address),
-        Action::SetManager { id, role } => manager(words::of_manager_role(*role), id),
-        Action::SetManagerAddress { id, address } => manager("manager set-address", id).with_detail(address),
-
-        Action::ChangeFiles(change) => of_files(change),
-        Action::ChangeNetworks(NetworkChange::Create(new)) => AuditRecord::new("network create", &new.name),
-        Action::ChangeNetworks(NetworkChange::Remove { name }) => AuditRecord::new("network rm", name),
-        Action::ChangeImages(change) => of_images(change),
-        Action::RemoveVolume { name, node } => AuditRecord::new("volume rm", name).with_detail(on_node(state, *node)),
-        Action::ReportVolumes { node, found } => {
-            AuditRecord::new("volume record", list(found.iter().map(|it| &it.name))).with_detail(on_node(state, *node))
-        }
-        Action::ChangeTransfers(change) => of_transfers(state, change),
-        Action::ChangeCertificates(change) => of_certificates(change),
-        Action::ChangeWebhook(change) => of_webhook(change),
-
-        Action::ChangeSettings(change) => AuditRecord::new("cluster settings", "").with_detail(settings(change)),
-        Action::Freeze { duration_ms } => {
-            AuditRecord::new("cluster freeze", "").with_detail(rough_duration(*duration_ms))
-        }
-        Action::StopFreeze => AuditRecord::new("cluster freeze", "").with_detail("stopped"),
-        Action::SetFormat { format } => {
-            AuditRecord::new("cluster upgrade", "").with_detail(format_args!("format {format}"))
-        }
-        Action::RotateJoinSecret { role, .. } => {
-            AuditRecord::new("cluster join-token", format!("{role:?}").to_lowercase()).with_detail("replaced")
-        }
-        Action::AnnounceAuthority { .. } => AuditRecord::new("cluster ca rotate", ""),
-        Action::IssueClient { name, .. } => AuditRecord::new("context renew", name),
-        Action::RevokeClient { name } => AuditRecord::new("cluster client revoke", name),
-        Action::ChangeAccess(AccessChange::IssueClient { name, grant, .. }) => {
-            AuditRecord::new("cluster issue-client", name).with_detail(grant)
-        }
-        Action::ChangeAccess(AccessChange::SetGrant { name, grant }) => {
-            AuditRecord::new("cluster client set-role", name).with_detail(grant)
-        }
-
-        member_action!() | Action::Requested { .. } | Action::ChangeAccess(AccessChange::Record(_)) => unrequested(),
-        #[cfg(debug_assertions)]
-        Action::ProbeFormat { .. } => unrequested(),
-    };
-    vec![record]
-}
-
 /// Returns the record of an action that no RPC proposes for a client.
-fn unrequested() -> AuditRecord {
+pub fn unrequested() -> AuditRecord {
     AuditRecord::new("cluster change", "")
 }
 
@@ -104,38 +21,78 @@ fn with_spec(action: &str, spec: &ServiceSpec) -> AuditRecord {
     AuditRecord { stack: spec.stack().unwrap_or_default().into(), ..AuditRecord::new(action, &spec.name) }
 }
 
-fn service(state: &State, action: &str, id: ServiceId) -> AuditRecord {
+pub fn of_service(state: &State, action: &str, id: ServiceId) -> AuditRecord {
     state.service(id).map_or_else(|| AuditRecord::new(action, id.to_string()), |row| with_spec(action, &row.spec))
 }
 
-fn task(state: &State, action: &str, id: TaskId) -> AuditRecord {
+pub fn of_task(state: &State, action: &str, id: TaskId) -> AuditRecord {
     let Some(task) = state.task(id) else { return AuditRecord::new(action, id.to_string()) };
-    let record = service(state, action, task.service);
+    let record = of_service(state, action, task.service);
     AuditRecord { target: format!("{}.{}", record.target, task.slot), ..record }
 }
 
-fn of_spec(state: &State, id: ServiceId, spec: Option<&ServiceSpec>) -> AuditRecord {
+pub fn of_spec(state: &State, id: ServiceId, spec: Option<&ServiceSpec>) -> AuditRecord {
     match (state.service(id), spec) {
-        (_, None) => service(state, "service rm", id),
+        (_, None) => of_service(state, "service rm", id),
         (None, Some(spec)) => with_spec("service create", spec).with_detail(&spec.image),
         (Some(row), Some(spec)) => {
             let describe =
                 |field: &str| if field == "image" { format!("image {}", spec.image) } else { field.to_owned() };
             let fields = changed_fields(&row.spec, spec).into_iter().map(describe);
-            service(state, "service update", id).with_detail(list(fields))
+            of_service(state, "service update", id).with_detail(list(fields))
         }
     }
+}
+
+pub fn of_update(state: &State, id: ServiceId, spec: &ServiceSpec, force: bool) -> AuditRecord {
+    let is_restart = force && state.service(id).is_some_and(|row| *row.spec == *spec);
+    if is_restart { of_service(state, "service restart", id) } else { of_spec(state, id, Some(spec)) }
+}
+
+pub fn of_scale(state: &State, id: ServiceId, replicas: u32) -> AuditRecord {
+    let before = state.service(id).map_or(0, |row| row.spec.replicas());
+    of_service(state, "service scale", id).with_detail(format_args!("from {before} to {replicas}"))
+}
+
+pub fn of_rollback(state: &State, id: ServiceId, to: Option<u32>) -> AuditRecord {
+    let detail = to.map(|number| format!("to revision {number}"));
+    of_service(state, "service rollback", id).with_detail(detail.unwrap_or_default())
 }
 
 fn node_name(state: &State, id: NodeId) -> String {
     state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone())
 }
 
-fn on_node(state: &State, id: NodeId) -> String {
-    format!("on {}", node_name(state, id))
+pub fn of_node(state: &State, action: &str, id: NodeId) -> AuditRecord {
+    AuditRecord::new(action, node_name(state, id))
 }
 
-fn of_images(change: &ImageChange) -> AuditRecord {
+pub fn of_manager(state: &State, action: &str, id: u64) -> AuditRecord {
+    AuditRecord::new(action, state.manager(id).map_or_else(|| id.to_string(), |row| row.name.clone()))
+}
+
+pub fn of_volumes(state: &State, action: &str, names: impl Into<String>, node: NodeId) -> AuditRecord {
+    AuditRecord::new(action, names).with_detail(format_args!("on {}", node_name(state, node)))
+}
+
+pub fn of_networks(change: &NetworkChange) -> AuditRecord {
+    match change {
+        NetworkChange::Create(new) => AuditRecord::new("network create", &new.name),
+        NetworkChange::Remove { name } => AuditRecord::new("network rm", name),
+    }
+}
+
+pub fn of_access(change: &AccessChange) -> AuditRecord {
+    match change {
+        AccessChange::IssueClient { name, grant, .. } => {
+            AuditRecord::new("cluster issue-client", name).with_detail(grant)
+        }
+        AccessChange::SetGrant { name, grant } => AuditRecord::new("cluster client set-role", name).with_detail(grant),
+        AccessChange::Record(_) => unrequested(),
+    }
+}
+
+pub fn of_images(change: &ImageChange) -> AuditRecord {
     match change {
         ImageChange::Add { image } => {
             AuditRecord::new("image push", &image.name).with_detail(format_args!("{:.12}", image.digest))
@@ -145,10 +102,10 @@ fn of_images(change: &ImageChange) -> AuditRecord {
     }
 }
 
-fn of_transfers(state: &State, change: &TransferChange) -> AuditRecord {
+pub fn of_transfers(state: &State, change: &TransferChange) -> AuditRecord {
     match change {
         TransferChange::Start { volumes, node, work, .. } => {
-            AuditRecord::new(work.kind().properties().audit_words, list(volumes)).with_detail(on_node(state, *node))
+            of_volumes(state, work.kind().properties().audit_words, list(volumes), *node)
         }
         TransferChange::Cancel { id } => {
             let volumes = state.transfer(*id).map_or_else(|| id.to_string(), |row| list(&row.volumes));
@@ -166,7 +123,7 @@ fn of_transfers(state: &State, change: &TransferChange) -> AuditRecord {
     }
 }
 
-fn of_certificates(change: &CertificateChange) -> AuditRecord {
+pub fn of_certificates(change: &CertificateChange) -> AuditRecord {
     match change {
         CertificateChange::Upload { name, .. } => AuditRecord::new("route certificate add", name),
         CertificateChange::Remove { name, .. } => AuditRecord::new("route certificate rm", name),
@@ -178,7 +135,7 @@ fn of_certificates(change: &CertificateChange) -> AuditRecord {
     }
 }
 
-fn of_webhook(change: &WebhookChange) -> AuditRecord {
+pub fn of_webhook(change: &WebhookChange) -> AuditRecord {
     match change {
         WebhookChange::Set { origin, .. } => AuditRecord::new("cluster webhook set", origin),
         WebhookChange::Remove => AuditRecord::new("cluster webhook rm", ""),
@@ -191,7 +148,7 @@ fn of_webhook(change: &WebhookChange) -> AuditRecord {
     }
 }
 
-fn of_files(change: &FileChange) -> AuditRecord {
+pub fn of_files(change: &FileChange) -> AuditRecord {
     match change {
         FileChange::Create { file } => AuditRecord::new(words::of_file_creation(file.kind), &file.name),
         FileChange::Remove { kind, name, .. } => AuditRecord::new(words::of_file_removal(*kind), name),
@@ -205,7 +162,7 @@ fn of_files(change: &FileChange) -> AuditRecord {
     }
 }
 
-fn settings(change: &SettingsChange) -> String {
+pub fn of_settings(change: &SettingsChange) -> AuditRecord {
     let SettingsChange { auto_rebalance, allow_privileged, share_docker_api, is_docker_api_read_only, routes } = change;
     let switches = [
         ("auto-rebalance", auto_rebalance),
@@ -214,9 +171,9 @@ fn settings(change: &SettingsChange) -> String {
     ];
     let switches = switches.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", (*value)?)));
     let role = is_docker_api_read_only.map(|is_viewer| if is_viewer { "viewer" } else { "admin" });
-    list(
+    AuditRecord::new("cluster settings", "").with_detail(list(
         switches
             .chain(role.map(|role| format!("docker-api-role={role}")))
             .chain(routes.as_ref().map(|_| "routes".into())),
-    )
+    ))
 }
