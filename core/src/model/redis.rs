@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::command_words::{option, words};
-use super::{Mount, ServiceSpec};
+use super::image::ImageReference;
+use super::{Mount, ServiceSpec, volume};
 
 /// The directory of the official image.
 const DEFAULT_DIR: &str = "/data";
@@ -55,7 +56,7 @@ pub fn with_config(spec: &ServiceSpec, config: &str) -> ServiceSpec {
 }
 
 fn is_image_of_server(spec: &ServiceSpec) -> bool {
-    let name = spec.image.rsplit('/').next().and_then(|last| last.split([':', '@']).next());
+    let name = ImageReference::split(&spec.image).name.rsplit('/').next();
     let is_argument = |first: &String| first.starts_with('-') || first.ends_with(".conf");
     spec.command.is_empty()
         && spec.args.first().is_none_or(is_argument)
@@ -113,10 +114,9 @@ pub fn renames_log(spec: &ServiceSpec) -> bool {
 /// Returns the mount with all files of Redis, and their directory in it. `None` if another mount below may have the append-only file.
 pub fn only_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
     let dir = dir(spec);
-    let above = spec.mounts.iter().filter_map(|mount| Some((mount, dir.strip_prefix(&mount.target).ok()?)));
     let is_below = |mount: &Mount| Path::new(&mount.target).starts_with(dir) && Path::new(&mount.target) != dir;
     let is_split = spec.mounts.iter().any(|mount| is_below(mount) && !mount.read_only);
-    above.min_by_key(|(_, part)| part.as_os_str().len()).filter(|_| !is_split)
+    volume::mount_with(spec, dir).filter(|_| !is_split)
 }
 
 #[cfg(test)]

@@ -143,6 +143,18 @@ pub fn is_bind(flags: &str) -> bool {
     flags.split(',').any(|flag| matches!(flag, "bind" | "rbind"))
 }
 
+/// Returns the directory of the node to which the options of a local volume bind it.
+pub fn bound_directory<'a>(option: impl Fn(&str) -> Option<&'a String>) -> Option<&'a String> {
+    let is_bind = is_bind(option("o")?);
+    option("device").filter(|device| is_bind && device.starts_with('/'))
+}
+
+/// Returns the innermost mount that has a path of the container, and the rest of that path.
+pub fn mount_with<'a, 'p>(spec: &'a ServiceSpec, path: &'p Path) -> Option<(&'a Mount, &'p Path)> {
+    let above = spec.mounts.iter().filter_map(|mount| Some((mount, path.strip_prefix(&mount.target).ok()?)));
+    above.min_by_key(|(_, rest)| rest.as_os_str().len())
+}
+
 /// Returns the name under which a path with data of a service is recorded. Two services may use one path on different nodes.
 pub fn path_record(path: &str, service: &str) -> String {
     format!("{path}:{service}")

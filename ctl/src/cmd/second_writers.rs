@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use goat_core::model::volume::{exclusive_mounts, is_bind};
+use goat_core::model::volume::{bound_directory, exclusive_mounts};
 use goat_core::model::{Mode, Mount, ServiceSpec, template};
 
 use super::changed_mounts::{describe, has_tasks, is_built, is_writing, source_of, writer_of};
@@ -124,8 +124,7 @@ fn writer_in_directory<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a M
 
 /// Returns the path of a mount, or the directory to which its volume is bound.
 fn directory_of(mount: &Mount) -> Option<&str> {
-    let options = mount.volume.as_ref().map(|volume| &volume.options);
-    let bound = options.filter(|it| it.get("o").is_some_and(|flags| is_bind(flags))).and_then(|it| it.get("device"));
+    let bound = mount.volume.as_ref().and_then(|volume| bound_directory(|key| volume.options.get(key)));
     Some(bound.unwrap_or(&mount.source).as_str()).filter(|path| path.starts_with('/'))
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use goat_core::model::{Mode, ServiceSpec};
+use goat_core::model::{Mode, ServiceSpec, volume};
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job};
@@ -51,8 +51,7 @@ impl NextServer {
 
     /// Returns a directory of the container as a part of the transfer's volume. `None` for another place.
     pub fn part_of(&self, dir: &Path) -> Option<PathBuf> {
-        let above = self.spec.mounts.iter().filter_map(|mount| Some((mount, dir.strip_prefix(&mount.target).ok()?)));
-        let (mount, rest) = above.min_by_key(|(_, rest)| rest.as_os_str().len())?;
+        let (mount, rest) = volume::mount_with(&self.spec, dir)?;
         (!mount.source.is_empty()).then(|| Path::new(&mount.subpath).components().chain(rest.components()).collect())
     }
 }

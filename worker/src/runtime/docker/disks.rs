@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bollard::models::Volume;
+use goat_core::model::volume::bound_directory;
 use goat_core::model::{FailureReason, volume};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::volume_records::{bound_directory, has_data};
+use super::volume_records::has_data;
 use crate::persistence::durable;
 use crate::runtime::fstab::Fstab;
 use crate::runtime::{Error, mount_points};

@@ -9,6 +9,7 @@ use bollard::models::{
     ChangeType, ContainerSummary, ContainerSummaryStateEnum, MountPoint, Volume, VolumeCreateRequest,
 };
 use bollard::query_parameters::InspectImageOptions;
+use goat_core::model::volume::bound_directory;
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
 use super::container::{fill, inspect, labels};
@@ -32,7 +33,7 @@ fn local(mut volume: Volume) -> LocalVolume {
     volume.labels.retain(|key, _| !key.starts_with(labels::PREFIX));
     LocalVolume {
         dir: volume_records::plain_dir(&volume).map(Into::into),
-        bound_dir: volume_records::bound_directory(|key| volume.options.get(key)).map(Into::into),
+        bound_dir: bound_directory(|key| volume.options.get(key)).map(Into::into),
         mount_point: volume_records::mount_point(&volume).map(Into::into),
         labels: volume.labels,
         transfer,
@@ -59,7 +60,7 @@ fn is_path_of(dir: &Path, path: &Path) -> bool {
 /// Returns the directories to which volumes are bound, by the names of those.
 async fn bound_directories(runtime: &DockerRuntime) -> Result<HashMap<String, String>, Error> {
     let bound = |volume: Volume| {
-        let dir = volume_records::bound_directory(|key| volume.options.get(key))?.clone();
+        let dir = bound_directory(|key| volume.options.get(key))?.clone();
         Some((volume.name, dir))
     };
     Ok(volumes::list_volumes(runtime, HashMap::new()).await?.into_iter().filter_map(bound).collect())

@@ -189,15 +189,9 @@ pub(super) fn mount_point(volume: &Volume) -> Option<&Path> {
     (volume.driver == "local").then(|| Path::new(&volume.mountpoint))
 }
 
-/// Returns the directory of the node to which the options of a local volume bind it.
-pub(super) fn bound_directory<'a>(option: impl Fn(&str) -> Option<&'a String>) -> Option<&'a String> {
-    let is_bind = volume::is_bind(option("o")?);
-    option("device").filter(|device| is_bind && device.starts_with('/'))
-}
-
 /// Whether these options bind a volume to an empty directory, such as that of a disk which is not mounted.
 fn binds_empty_dir(options: &HashMap<String, String>) -> bool {
-    bound_directory(|key| options.get(key)).is_some_and(|dir| has_data(Path::new(dir)) == Some(false))
+    volume::bound_directory(|key| options.get(key)).is_some_and(|dir| has_data(Path::new(dir)) == Some(false))
 }
 
 /// Records whether the directory of a volume is the mount point of a disk. Returns whether it is an empty one, or has lost its disk.

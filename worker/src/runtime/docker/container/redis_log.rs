@@ -2,18 +2,17 @@
 
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
-use std::pin::pin;
 
-use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
-use futures::TryStreamExt;
+use goat_core::model::volume::bound_directory;
 use goat_core::model::{FailureReason, Mount, ServiceSpec, redis};
 
+use super::volume_access::download;
 use crate::redis_directory::{has_only_dump, has_server_without_log, may_hide_log};
 use crate::runtime::Error;
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
-use crate::runtime::docker::volume_records::{bound_directory, mount_point};
+use crate::runtime::docker::volume_records::mount_point;
 use crate::task::StartRequest;
 
 const MAX_CONFIG_BYTES: usize = 1 << 20;
@@ -48,25 +47,16 @@ async fn spec_with_log<'a>(
     let mut spec = Cow::Borrowed::<ServiceSpec>(&request.spec);
     // A file that cannot be read, such as a link, must not prevent a start.
     if let Some(path) = redis::config_file(&spec)
-        && let Some(config) = read_text(runtime, container, &path.to_string_lossy()).await
+        && let Some(config) = read_text(runtime, container, &path).await
     {
         spec = Cow::Owned(redis::with_config(&spec, &config));
     }
     Some(spec).filter(|spec| redis::has_log(spec) && !redis::renames_log(spec))
 }
 
-async fn read_text(runtime: &DockerRuntime, container: &str, path: &str) -> Option<String> {
-    let options = DownloadFromContainerOptionsBuilder::default().path(path).build();
+async fn read_text(runtime: &DockerRuntime, container: &str, path: &Path) -> Option<String> {
     let client = runtime.client().ok()?;
-    let download = async {
-        let mut parts = pin!(client.download_from_container(container, Some(options)));
-        let mut archive = Vec::new();
-        while let Some(part) = parts.try_next().await?.filter(|_| archive.len() < MAX_CONFIG_BYTES) {
-            archive.extend_from_slice(&part);
-        }
-        Ok(archive)
-    };
-    let archive = with_timeout(timeouts::INSPECT, download).await.ok()?;
+    let archive = with_timeout(timeouts::INSPECT, download(&client, container, path, MAX_CONFIG_BYTES)).await.ok()?;
     std::io::read_to_string(tar::Archive::new(&archive[..]).entries().ok()?.next()?.ok()?).ok()
 }
 

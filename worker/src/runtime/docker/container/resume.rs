@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use bollard::models::{Mount, MountType};
 use bollard::query_parameters as query;
 use goat_core::model::FailureReason;
+use goat_core::model::volume::bound_directory;
 
 use super::{inspect, volume_access};
 use crate::runtime::Error;
@@ -12,7 +13,6 @@ use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::error::DockerError;
 use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::daemon::timeouts::{self, call_if_exists, with_timeout};
-use crate::runtime::docker::volume_records::bound_directory;
 use crate::task::StartRequest;
 
 /// Implements `Runtime::resumed_image`. Prefers the spec's name to the id, since `docker ps` shows it.

@@ -246,17 +246,8 @@ impl VolumeAccess<'_> {
 
     /// Reads a path of the container, and names its entries as those of `path`.
     async fn read_as(&self, absolute: &Path, path: &Path, max_bytes: usize) -> Result<Option<Tree>, Error> {
-        let options = query::DownloadFromContainerOptionsBuilder::default().path(&absolute.to_string_lossy()).build();
         let client = self.runtime.client()?;
-        let download = async {
-            let mut parts = pin!(client.download_from_container(&self.container, Some(options)));
-            let mut bytes = Vec::new();
-            while let Some(part) = parts.try_next().await?.filter(|_| bytes.len() < max_bytes) {
-                bytes.extend_from_slice(&part);
-            }
-            Ok(bytes)
-        };
-        match with_timeout(timeouts::START, download).await {
+        match with_timeout(timeouts::START, download(&client, &self.container, absolute, max_bytes)).await {
             Ok(bytes) => Ok(Some(parse(&bytes, path, bytes.len() < max_bytes))),
             // Docker answers in the same way if somebody has removed the container.
             Err(error) if error.is_not_found() => {
@@ -376,6 +367,22 @@ pub(super) fn parse(bytes: &[u8], root: &Path, is_whole: bool) -> Tree {
     let is_valid = read().is_ok();
     tree.is_complete &= is_valid;
     tree
+}
+
+/// Returns a path of a container as a tar archive, which is cut off once it has `max_bytes`.
+pub(super) async fn download(
+    client: &bollard::Docker,
+    container: &str,
+    path: &Path,
+    max_bytes: usize,
+) -> Result<Vec<u8>, bollard::errors::Error> {
+    let options = query::DownloadFromContainerOptionsBuilder::default().path(&path.to_string_lossy()).build();
+    let mut parts = pin!(client.download_from_container(container, Some(options)));
+    let mut bytes = Vec::new();
+    while let Some(part) = parts.try_next().await?.filter(|_| bytes.len() < max_bytes) {
+        bytes.extend_from_slice(&part);
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]
