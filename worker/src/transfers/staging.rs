@@ -85,7 +85,9 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
              another node, or put Docker's data on ext4, XFS or Btrfs",
         ));
     }
-    let Some(present) = job.machine.volumes().find_volume(name).await? else { return Ok(()) };
+    let Some(present) = job.machine.volumes().find_volume(name).await? else {
+        return check_has_no_unlisted_files(name, &staging).await;
+    };
     let may_overwrite = order.overwrites && !order.spared_volumes.iter().any(|spared| spared == name);
     // The managers have checked the copies that they know.
     if !may_overwrite && present.transfer != Some(job.id) {
@@ -126,6 +128,21 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
     mount_points::check_has_none(name, &dir).map_err(Error::permanent)?;
     // Once the tasks have stopped, the exchange waits for a reader that has come since.
     job.machine.check_users(name, |user| user.can_write || is_preparing).await
+}
+
+/// Docker lists a volume that was copied into its directory only after its next start, but a new volume of that name gets the files.
+async fn check_has_no_unlisted_files(name: &str, staging: &Path) -> Result<(), Error> {
+    let Some(dir) = staging.ancestors().nth(2).map(|all| all.join(name).join("_data")) else { return Ok(()) };
+    let name = name.to_owned();
+    blocking(move || match dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        true => Err(Error::permanent(format!(
+            "the target has files in {}, although Docker does not list the volume {name}; run `docker volume create {name}` there, so \
+             that it does, and repeat this command, or choose another node",
+            dir.display()
+        ))),
+        false => Ok(()),
+    })
+    .await
 }
 
 /// Keeps Docker from deleting the staging volume, since nothing would notice that some of its files are gone.
