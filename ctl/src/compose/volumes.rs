@@ -92,7 +92,7 @@ impl<'a> Volumes<'a> {
                 if is_relabeled {
                     field.warn(RELABELING);
                 }
-                mount.source = self.node_path(field, source, sends_paths);
+                mount.source = self.known_spelling(self.node_path(field, source, sends_paths));
             }
             "volume" if source.is_empty() => mount.volume = Some(Default::default()),
             "volume" => match self.declared.iter().flat_map(Field::entries).find(|(key, _)| *key == source) {
@@ -113,7 +113,8 @@ impl<'a> Volumes<'a> {
     }
 
     fn is_of_project(&self, field: &Field<'_>, source: &str, path: &Path) -> bool {
-        let has_data = |record: &String| split_path_record(record).is_some_and(|(other, _)| Path::new(other) == path);
+        let has_data =
+            |record: &String| split_path_record(record).is_some_and(|(other, _)| clean_path(Path::new(other)) == path);
         // `docker compose config` writes absolute paths, in the long form.
         let is_resolved = self.project.is_from_input && field.get("bind").is_some() && self.is_inside(path);
         (!source.starts_with('/') || is_resolved) && !self.target.data.iter().any(has_data)
@@ -141,6 +142,16 @@ impl<'a> Volumes<'a> {
         }
         let path = if source.starts_with('~') { field.resolve(&source) } else { field.origin().dir.join(source) };
         path.components().collect::<PathBuf>().display().to_string()
+    }
+
+    /// The cluster knows data by the text of its path, whereas Docker takes `/srv/db/` and `/srv/app/../db` for `/srv/db`.
+    /// A path therefore keeps the spelling that the cluster has, and otherwise gets the shortest one.
+    fn known_spelling(&self, written: String) -> String {
+        let clean = clean_path(Path::new(&written));
+        let mounted = self.target.current.iter().flat_map(|spec| &spec.mounts).map(|mount| mount.source.as_str());
+        let recorded = self.target.data.iter().filter_map(|record| Some(split_path_record(record)?.0));
+        let known = mounted.chain(recorded).filter(|other| clean_path(Path::new(other)) == clean);
+        known.min_by_key(|other| *other != written).map_or_else(|| clean.display().to_string(), str::to_owned)
     }
 
     /// Returns the name on the nodes, and the options unless they are the defaults.

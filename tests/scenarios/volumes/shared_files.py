@@ -136,14 +136,21 @@ def test_a_rollback_names_the_data_that_it_sets_aside(project: Project) -> None:
     expect(project.cluster.attempt("service", "rollback", "app-web", "--monitor", "0").stderr, "/app/.goat-kept/")
 
 
-@pytest.mark.parametrize("name", ["app", "earlier"])
-def test_a_task_waits_until_compose_has_left_its_data(project: Project, name: str) -> None:
+@pytest.mark.parametrize(("name", "source"), [("app", "app_rows"), ("earlier", "earlier_rows"), ("earlier", "named"), ("app", "path")])
+def test_a_task_waits_until_compose_has_left_its_data(project: Project, name: str, source: str) -> None:
     cluster = project.cluster
     labels = {"com.docker.compose.project": name, "com.docker.compose.service": "db", "com.docker.compose.container-number": "1"}
-    former = {"Image": SHELL, "Cmd": ["sleep", "600"], "Labels": labels, "HostConfig": {"Binds": [f"{name}_rows:/data"]}}
+    content = {"services": {"db": service("rows:/data")}, "volumes": {"rows": {"name": source}}}
+    if source == "named":
+        cluster.docker("w1", "/volumes/create", "--json", json.dumps({"Name": source, "Labels": {"com.docker.compose.project": name}}))
+    elif source == "path":
+        source = f"{cluster.root}/rows/"
+        placed = {"placement": {"constraints": ["node.hostname == w1"]}}
+        content = {"services": {"db": {**service(f"{source}:/data"), "deploy": placed}}}
+    former = {"Image": SHELL, "Cmd": ["sleep", "600"], "Labels": labels, "HostConfig": {"Binds": [f"{source}:/data"]}}
     cluster.docker("w1", "/containers/create?name=app-db-1", "--json", json.dumps(former))
     cluster.docker("w1", "/containers/app-db-1/start", "-X", "POST")
-    project.write("compose.yaml", json.dumps({"services": {"db": service("rows:/data")}, "volumes": {"rows": {"name": f"{name}_rows"}}}))
+    project.write("compose.yaml", json.dumps(content))
     project.apply("--detach")
     wait_until("the task names its rival", lambda: "of Compose still writes" in str(cluster.read("service", "ps", "app-db")))
     assert cluster.running("app-db") == []
