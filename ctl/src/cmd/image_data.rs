@@ -132,7 +132,11 @@ async fn is_carried_over(
 
 fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLoss {
     let path = &mount.target;
-    let source = source_of(mount, after);
+    let declared = source_of(mount, after);
+    // The commands are those for the first replica.
+    let source = declared.replace("{{.Task.Slot}}", "1");
+    let others =
+        if source == declared { "" } else { "; do the same for each other replica, with its number in place of 1" };
     let first = "to keep the data, stop its clients and let the server save its memory, as with `redis-cli save`; then";
     let remedy = if is_local_volume(mount, after) {
         format!(
@@ -145,7 +149,7 @@ fn describe_loss(name: &str, mount: &Mount, after: &ServiceSpec) -> ImageDataLos
     };
     let text = format!(
         "{path} of {name} changes to {}, and its files are deleted with the volume of its image",
-        describe(&source)
+        describe(&declared)
     );
-    ImageDataLoss { text, remedy }
+    ImageDataLoss { text, remedy: remedy + others }
 }

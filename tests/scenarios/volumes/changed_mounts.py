@@ -505,3 +505,12 @@ def test_apply_warns_of_the_backups_of_a_replica(cluster: Cluster, project: Proj
     cluster.remove_services()
     cluster.goatctl("volume", "rm", "saved-1")
     expect(project.apply(), "the volume saved-1 starts empty, although it has backups")
+
+
+def test_the_hint_for_the_volumes_of_replicas_names_one_that_can_be_imported(cluster: Cluster, project: Project) -> None:
+    cluster.add_image_with_volumes("declaring", "/data")
+    project.write({"db": service(image="declaring")})
+    project.apply()
+    wait_until("the node has reported the image", lambda: "/data" in cluster.attempt("service", "scale", f"{project.name}-db", "1").stderr)
+    project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {"name": "part-{{.Task.Slot}}"}})
+    expect(project.refusal(), "goatctl volume import part-1 ~/part-1", "do the same for each other replica")

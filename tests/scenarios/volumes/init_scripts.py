@@ -65,7 +65,7 @@ def test_a_health_check_does_not_cut_the_init_scripts_off(shared_cluster: Cluste
 
 def test_apply_names_the_scripts_that_a_failed_task_may_have_skipped(shared_cluster: Cluster, directory: Path) -> None:
     project = Project(shared_cluster.reset(), directory / "shop", "shop")
-    script = "[ -e /data/begun ] || { touch /data/begun; echo running /docker-entrypoint-initdb.d/dump.sql; exit 3; }; exec sleep 600"
+    script = "[ -e /data/begun ] || { touch /data/begun; echo running /docker-entrypoint-initdb.d/dump.sql; seq 5000; exit 3; }; exec sleep 600"
     db = service("data:/data", script=script, image="db:1", stop_grace_period="0s")
     db["healthcheck"] = {"test": ["CMD", "pidof", "sleep"], "interval": "1s"}
     web = service(script="exit 1", image="db:1", restart="no", depends_on={"db": {"condition": "service_healthy"}})

@@ -14,8 +14,8 @@ use crate::exit::print_stderr;
 /// Their entrypoints print the path of each script, and then a line with the second text.
 const DIRECTORY: &str = "/docker-entrypoint-initdb.d/";
 const END: &str = " init process ";
-const LOG_LINES: u32 = 1_000;
-const MAX_LOG_BYTES: usize = 1 << 20;
+/// The scripts come first in a log, and `psql` prints a line for each statement.
+const MAX_LOG_BYTES: usize = 4 << 20;
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Names the services whose present revision has begun with a task that failed in its init scripts.
@@ -28,7 +28,7 @@ pub(super) async fn warn(client: &Client, stack: &Stack) {
         let has_failed = |it: &&Task| it.state() == Some(TaskState::Failed) && it.exit_code.is_some();
         let failed = tasks.iter().filter(|task| Some(task.spec_version) == newest).filter(has_failed);
         let Some(first) = failed.min_by_key(|task| task.created_at_ms) else { continue };
-        let request = TaskLogsRequest { reference: first.id.clone(), tail: Some(LOG_LINES), ..Default::default() };
+        let request = TaskLogsRequest { reference: first.id.clone(), ..Default::default() };
         let output = last_output::read(client, request, LOG_TIMEOUT, MAX_LOG_BYTES).await;
         if ends_in_scripts(&String::from_utf8_lossy(&output)) {
             print_stderr(&format!(

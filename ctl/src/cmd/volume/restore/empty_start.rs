@@ -113,8 +113,9 @@ fn check_has_no_earlier_copy(lost: &Volume, volumes: &[Volume]) -> Result<(), Fa
             )
         } else {
             format!(
-                "that copy may be older or newer than the dump, so look at it first: {give_up} starts the tasks with it; \
-                 or save it with `goatctl volume export {name} {name}-{on}.tar --node {on}`, and delete it with {removal}"
+                "that copy may be older or newer than the dump, so save it first with `goatctl volume export {name} {name}-{on}.tar \
+                 --node {on}`; to load the dump, delete the copy with {removal}, and repeat this command; to go on with the copy \
+                 instead, run {give_up}"
             )
         };
         return Err(Failure::failed(format!("{on} has an earlier copy of {name}, so no task would start empty"))
