@@ -4,7 +4,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod certificate;
-mod command_words;
+pub mod command_words;
 pub mod container;
 pub mod docker_names;
 pub mod failure_reason;

@@ -1,4 +1,4 @@
-//! Reads the options about the files of Redis from the command of a service.
+//! Reads the options about the files of Redis from the command of a service, and from its config files.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,8 @@ use super::{Mount, ServiceSpec, volume};
 /// The directory of the official image.
 const DEFAULT_DIR: &str = "/data";
 const DEFAULT_DUMP: &str = "dump.rdb";
+/// A file may include itself.
+const MAX_CONFIG_FILES: usize = 16;
 pub const PROGRAMS: [&str; 3] = ["redis-server", "valkey-server", "keydb-server"];
 /// The entrypoints of these images start the server with arguments that name no program.
 const IMAGES: [&str; 2] = ["redis", "valkey"];
@@ -32,27 +34,66 @@ pub fn dump_name(spec: &ServiceSpec) -> Option<&str> {
     name.filter(|name| !name.contains('$'))
 }
 
-/// Returns the config file that the command gives the server.
-pub fn config_file(spec: &ServiceSpec) -> Option<PathBuf> {
-    let words = server_words(spec).or_else(|| is_image_of_server(spec).then(|| words(spec)))?;
-    let file = words.first().copied().filter(|word| !word.starts_with('-')).or_else(|| option(spec, "--include"))?;
+/// Returns the config files that the command gives the server, in the order in which it reads them.
+fn config_files(spec: &ServiceSpec) -> Vec<PathBuf> {
+    let words = server_words(spec).or_else(|| is_image_of_server(spec).then(|| words(spec))).unwrap_or_default();
+    let first = words.first().filter(|word| !word.starts_with('-'));
+    let included = words.array_windows().filter(|[name, _]| *name == "--include").map(|[_, file]| file);
     let workdir = Some(spec.container.workdir.as_str()).filter(|dir| !dir.is_empty());
-    Some(Path::new(workdir.unwrap_or(DEFAULT_DIR)).join(file))
+    first.into_iter().chain(included).map(|file| Path::new(workdir.unwrap_or(DEFAULT_DIR)).join(file)).collect()
 }
 
-/// Returns a spec whose command begins with the settings of a config file about the append-only file. Its own options still win.
-pub fn with_config(spec: &ServiceSpec, config: &str) -> ServiceSpec {
-    let usual = [("dir", "./"), ("dir", "."), ("appendfilename", "appendonly.aof"), ("appenddirname", "appendonlydir")];
-    let mut command = Vec::new();
-    for (key, value) in config.lines().filter_map(|line| line.trim().split_once(char::is_whitespace)) {
-        let (key, value) = (key.to_ascii_lowercase(), value.trim().trim_matches(['"', '\'']));
-        let is_wanted = key == "appendonly" || usual.iter().any(|(name, _)| *name == key);
-        if is_wanted && !usual.contains(&(&key, value)) {
-            command.extend([format!("--{key}"), value.to_owned()]);
+/// The settings about the append-only file in the config files of a server. Its caller reads the files that it asks for.
+#[derive(Debug)]
+pub struct Config {
+    spec: ServiceSpec,
+    /// The keys and values that are still to be applied, the next one last.
+    pending: Vec<(String, String)>,
+    options: Vec<String>,
+    files_left: usize,
+}
+
+impl Config {
+    pub fn of(spec: ServiceSpec) -> Self {
+        let files = config_files(&spec).into_iter().rev();
+        let pending = files.map(|file| ("include".to_owned(), file.display().to_string())).collect();
+        Self { spec, pending, options: Vec::new(), files_left: MAX_CONFIG_FILES }
+    }
+
+    /// Returns the next file, whose text must be passed to [`Self::add`].
+    pub fn next_file(&mut self) -> Option<PathBuf> {
+        let usual =
+            [("dir", "./"), ("dir", "."), ("appendfilename", "appendonly.aof"), ("appenddirname", "appendonlydir")];
+        while let Some((key, value)) = self.pending.pop() {
+            if key == "include" && self.files_left > 0 {
+                self.files_left -= 1;
+                // The server changes its directory as soon as it has read `dir`.
+                let so_far = ServiceSpec { command: self.options.clone(), args: Vec::new(), ..self.spec.clone() };
+                return Some(dir(&so_far).join(value));
+            } else if key == "include" {
+                self.add(None);
+            } else if (key == "appendonly" || usual.iter().any(|(name, _)| *name == key))
+                && !usual.contains(&(&key, &value))
+            {
+                self.options.extend([format!("--{key}"), value]);
+            }
+        }
+        None
+    }
+
+    /// `None` stands for a file that cannot be read. It may turn the append-only file off.
+    pub fn add(&mut self, text: Option<&str>) {
+        let lines = text.unwrap_or("appendonly no").lines().rev();
+        for (key, value) in lines.filter_map(|line| line.trim().split_once(char::is_whitespace)) {
+            self.pending.push((key.to_ascii_lowercase(), value.trim().trim_matches(['"', '\'']).to_owned()));
         }
     }
-    command.extend(spec.command.iter().cloned());
-    ServiceSpec { command, ..spec.clone() }
+
+    /// Returns a spec whose command begins with these settings. Its own options still win.
+    pub fn into_spec(mut self) -> ServiceSpec {
+        self.spec.command.splice(..0, self.options);
+        self.spec
+    }
 }
 
 fn is_image_of_server(spec: &ServiceSpec) -> bool {
@@ -141,19 +182,48 @@ mod tests {
         }
     }
 
+    fn with_files(script: &str, files: &[(&str, &str)]) -> ServiceSpec {
+        let env = [("OFF".to_owned(), "--appendonly no".to_owned())].into();
+        let spec = ServiceSpec { args: vec![script.into()], env, ..ServiceSpec::default() };
+        let mut config = Config::of(spec);
+        while let Some(path) = config.next_file() {
+            config.add(files.iter().find(|(name, _)| *path == **name).map(|(_, text)| *text));
+        }
+        config.into_spec()
+    }
+
     #[test]
-    fn a_config_file_counts_unless_the_command_says_otherwise() {
-        let config = "# appendonly no\nappendonly no\nAPPENDONLY \"yes\"\ndir ./\nappendfilename \"appendonly.aof\"\n";
-        for (script, file, log) in [
-            ("redis-server own.conf", "/data/own.conf", true),
-            ("redis-server --include /run/secrets/redis", "/run/secrets/redis", true),
-            ("redis-server /redis.conf --appendonly no", "/redis.conf", false),
+    fn the_last_setting_among_config_files_and_options_counts() {
+        let files = [
+            (
+                "/data/on.conf",
+                "# appendonly no\nappendonly no\nAPPENDONLY \"yes\"\ndir ./\nappendfilename \"appendonly.aof\"\n",
+            ),
+            ("/off.conf", "appendonly no"),
+            ("/port.conf", "port 1"),
+            ("/then-off.conf", "appendonly yes\ninclude /off.conf"),
+            ("/then-on.conf", "include /off.conf\ninclude on.conf\ninclude /port.conf"),
+            ("/then-unknown.conf", "appendonly yes\ninclude /conf.d/*.conf"),
+            ("/first-unknown.conf", "include /conf.d/*.conf\nappendonly yes"),
+            ("/itself.conf", "include /itself.conf"),
+        ];
+        for (arguments, log) in [
+            ("on.conf", true),
+            ("--include /data/on.conf", true),
+            ("on.conf --appendonly no", false),
+            ("on.conf --include /off.conf", false),
+            ("on.conf ${OFF}", false),
+            ("/then-off.conf", false),
+            ("/then-on.conf", true),
+            ("/then-unknown.conf", false),
+            ("/first-unknown.conf", true),
+            ("/itself.conf", false),
         ] {
-            let spec = ServiceSpec { args: vec![script.into()], ..ServiceSpec::default() };
-            let whole = with_config(&spec, config);
-            assert_eq!((config_file(&spec), has_log(&whole)), (Some(file.into()), log), "{script}");
+            let whole = with_files(&format!("redis-server {arguments}"), &files);
+            assert_eq!(has_log(&whole), log, "{arguments}");
             assert!(!renames_log(&whole) && dir(&whole) == Path::new(DEFAULT_DIR));
         }
-        assert_eq!(dir(&with_config(&ServiceSpec::default(), "dir /keys")), Path::new("/keys"));
+        let elsewhere = with_files("redis-server /a", &[("/a", "dir /keys\ninclude b"), ("/keys/b", "appendonly yes")]);
+        assert_eq!((dir(&elsewhere), has_log(&elsewhere)), (Path::new("/keys"), true));
     }
 }

@@ -282,3 +282,43 @@ def test_a_dump_does_not_move_to_a_disk_without_room_for_the_next(cluster: Clust
     (cluster.files("keys") / "dump.rdb").write_bytes(os.urandom(40 << 20))
     take_space(cluster, free_bytes=70 << 20)
     expect(cluster.refusal("volume", "move", "keys", "--to", "w1"), "no space for the next dump")
+
+
+def test_a_config_file_in_a_writable_directory_does_not_bring_back_an_old_log(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    check = {"test": "redis-cli ping", "interval": "200ms"}
+    db = service("keys:/data", "./etc:/redis", script=script("/redis/redis.conf"), image="redis:1", healthcheck=check)
+    project.write({"db": db}, volumes={"keys": {}})
+    for setting, order in (("yes", "new"), ("no", "paid")):
+        project.put("etc/redis.conf", f"dir /data\nappendonly {setting}\n")
+        project.apply()
+        project.inside("db", f"redis-cli set order {order}")
+    project.put("etc/redis.conf", "dir /data\nappendonly yes\n")
+    expect(project.refusal(), "the running Redis writes no append-only file")
+    assert project.inside("db", "redis-cli get order") == "paid"
+
+
+def test_a_redis_restarts_with_the_config_file_that_it_has_rewritten(cluster: Cluster, directory: Path) -> None:
+    project = Project(cluster, directory / "shop", "shop")
+    check = {"test": "redis-cli ping", "interval": "200ms"}
+    db = service("keys:/data", "./etc:/redis", script=script("/redis/redis.conf"), image="redis:1", healthcheck=check)
+    project.write({"db": db}, volumes={"keys": {}})
+    project.put("etc/redis.conf", "dir /data\nappendonly yes\n")
+    project.apply()
+    project.inside("db", "redis-cli config set appendonly no && redis-cli config rewrite && redis-cli set order paid")
+    cluster.goatctl("service", "restart", "shop-db", "--monitor", "0")
+    assert project.inside("db", "redis-cli get order") == "paid"
+
+
+def test_a_transfer_does_not_stop_a_redis_whose_config_file_has_got_a_log(cluster: Cluster, directory: Path) -> None:
+    config = directory / "redis.conf"
+    config.write_text("dir /data\n")
+    words = creation("/redis.conf")
+    cluster.goatctl(*words[:2], "--mount", f"{config}:/redis.conf:ro", *words[2:])
+    cluster.goatctl("service", "update", "redis", "--monitor", "0", "--constraint-rm", "node.name==w1")
+    shutil.chown(cluster.files("keys"), USER)
+    cluster.goatctl("exec", "redis.1", "redis-cli", "set", "order", "paid")
+    config.write_text("dir /data\nappendonly yes\n")
+    for command in (backup_command(directory, "--stop"), MOVE):
+        expect(cluster.refusal(*command), "writes no append-only file")
+        assert cluster.goatctl("exec", "redis.1", "redis-cli", "get", "order").strip() == "paid"

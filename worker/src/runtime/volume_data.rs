@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
+use goat_core::model::{ClusterId, LifeId, ServiceSpec, TaskId, TransferId, redis};
 
 use super::Error;
 
@@ -44,6 +44,30 @@ pub struct ImageDefaults {
     pub command: Vec<String>,
     pub env: BTreeMap<String, String>,
     pub workdir: String,
+}
+
+impl ImageDefaults {
+    /// Adds them to a spec as Docker does: an entrypoint of the spec also drops the command of the image.
+    pub fn complete(self, mut spec: ServiceSpec) -> ServiceSpec {
+        if spec.command.is_empty() {
+            spec.command = self.entrypoint;
+            if spec.args.is_empty() {
+                spec.args = self.command;
+            } else if (spec.args[0].starts_with('-') || spec.args[0].ends_with(".conf")) && !spec.command.is_empty() {
+                // The entrypoints of the official images then add their program.
+                let is_server =
+                    |word: &String| redis::PROGRAMS.iter().chain(&["postgres"]).any(|it| Path::new(word).ends_with(it));
+                spec.command.extend(self.command.into_iter().next().filter(is_server));
+            }
+        }
+        if spec.container.workdir.is_empty() {
+            spec.container.workdir = self.workdir;
+        }
+        for (key, value) in self.env {
+            spec.env.entry(key).or_insert(value);
+        }
+        spec
+    }
 }
 
 /// A running container that mounts a volume.
@@ -149,6 +173,9 @@ pub trait VolumeData: Send + Sync {
     /// `None` if the node lacks the image.
     async fn image_defaults(&self, reference: &str) -> Result<Option<ImageDefaults>, Error>;
 
+    /// Returns a config file of Redis in a container. `None` if it cannot be read.
+    async fn redis_config(&self, container_id: &str, path: &Path) -> Option<String>;
+
     /// Returns the paths that a container has added to those of its image, without its mounts.
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error>;
 
@@ -162,4 +189,25 @@ pub trait VolumeData: Send + Sync {
     fn mark_loading(&self, task: TaskId) -> Arc<TaskId>;
 
     fn is_loading(&self, task: TaskId) -> bool;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_the_command_of_an_image_only_a_server_stays_before_the_options_of_a_service() {
+        for (entrypoint, command, whole) in [
+            ("docker-entrypoint.sh", "redis-server", "docker-entrypoint.sh redis-server /own.conf"),
+            ("redis-server", "/default.conf", "redis-server /own.conf"),
+        ] {
+            let image = ImageDefaults {
+                entrypoint: vec![entrypoint.into()],
+                command: vec![command.into()],
+                ..Default::default()
+            };
+            let spec = image.complete(ServiceSpec { args: vec!["/own.conf".into()], ..ServiceSpec::default() });
+            assert_eq!([spec.command, spec.args].concat().join(" "), whole);
+        }
+    }
 }

@@ -6,7 +6,6 @@ use goat_core::model::{Mode, ServiceSpec, volume};
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job};
-use crate::runtime::ImageDefaults;
 
 #[derive(Debug, Clone)]
 pub(super) struct NextServer {
@@ -19,29 +18,9 @@ impl NextServer {
         let mut servers = Vec::new();
         for spec in order.servers.iter().filter_map(|wire| ServiceSpec::try_from(wire.clone()).ok()) {
             let image = job.machine.volumes().image_defaults(&spec.image).await?;
-            servers.push(Self::new(spec, image.unwrap_or_default()));
+            servers.push(Self { spec: image.unwrap_or_default().complete(spec) });
         }
         Ok(servers)
-    }
-
-    /// Combines them as Docker does: an entrypoint of the spec also drops the command of the image.
-    pub fn new(mut spec: ServiceSpec, image: ImageDefaults) -> Self {
-        if spec.command.is_empty() {
-            spec.command = image.entrypoint;
-            if spec.args.is_empty() {
-                spec.args = image.command;
-            } else if spec.args[0].starts_with('-') && !spec.command.is_empty() {
-                // The entrypoints of the official images then add their program.
-                spec.command.extend(image.command.into_iter().take(1));
-            }
-        }
-        if spec.container.workdir.is_empty() {
-            spec.container.workdir = image.workdir;
-        }
-        for (key, value) in image.env {
-            spec.env.entry(key).or_insert(value);
-        }
-        Self { spec }
     }
 
     /// Whether a task starts right after the transfer. Otherwise the user can still change its settings.

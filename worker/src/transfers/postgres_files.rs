@@ -168,7 +168,7 @@ mod tests {
                 mounts: vec![mount.clone()],
                 ..ServiceSpec::default()
             };
-            let parts = Vec::from_iter(of_next(&[NextServer::new(spec, image.clone())]).into_keys());
+            let parts = Vec::from_iter(of_next(&[NextServer { spec: image.clone().complete(spec) }]).into_keys());
             assert_eq!(parts, Vec::from_iter(expected.map(PathBuf::from)), "{args:?} {directory:?}");
         }
     }

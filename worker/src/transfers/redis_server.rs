@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::Signal;
 use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
-use super::job::{Error, blocking, mebibytes};
+use super::job::{Error, Machine, blocking, mebibytes};
 use super::space;
 use crate::redis_directory::{dump_bytes, writes_log};
 use crate::runtime::VolumeUser;
@@ -133,17 +133,38 @@ fn create_file_as(dir: &File, status: &Status) -> Result<(), Errno> {
     std::thread::scope(|scope| scope.spawn(create).join()).unwrap_or(Ok(()))
 }
 
+/// Returns the ids of the containers whose config files turn on the append-only file. A variable in a command may turn it off again.
+async fn with_configured_log(machine: &Machine, users: &[VolumeUser]) -> Vec<String> {
+    let mut found = Vec::new();
+    for user in users.iter().filter(|user| !user.command.contains('$')) {
+        let mut config = redis::Config::of(ServiceSpec { args: vec![user.command.clone()], ..ServiceSpec::default() });
+        while let Some(path) = config.next_file() {
+            config.add(machine.volumes().redis_config(&user.container_id, &path).await.as_deref());
+        }
+        found.extend(redis::has_log(&config.into_spec()).then(|| user.container_id.clone()));
+    }
+    found
+}
+
 /// Fails if a server could not write the dump that it makes as it stops. It would go on serving until it is killed.
 /// Also fails if the next one would read an old append-only file.
-pub(super) async fn check_can_save(name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+pub(super) async fn check_can_save(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     let name = name.to_owned();
     let writers = Vec::from_iter(users.iter().filter(|user| user.can_write).cloned());
+    let configured = with_configured_log(machine, &writers).await;
     blocking(move || {
         for server in Server::all_in(&writers)?.iter().filter(|it| it.part_of(&name).is_some()) {
             if server.next_reads_log() && !server.has_log {
                 return Err(Error::permanent(format!(
                     "Redis in {} has stopped writing the append-only file that its command names, so the next task would lack the \
                      keys since then; run `redis-cli config set appendonly yes` in the task, or remove the option",
+                    server.container.name
+                )));
+            }
+            if configured.contains(&server.container.container_id) && !server.has_log {
+                return Err(Error::permanent(format!(
+                    "Redis in {} writes no append-only file although its config file has `appendonly yes`, so the next task would lack \
+                     its keys; run `redis-cli config set appendonly yes` in the task, or correct that file",
                     server.container.name
                 )));
             }

@@ -44,7 +44,7 @@ pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrde
 async fn check_survives_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     entrypoint::check_is_initialized(users).await?;
     host_names::check(machine, name, users).await?;
-    redis_server::check_can_save(name, users).await?;
+    redis_server::check_can_save(machine, name, users).await?;
     omissions::check_links(machine, name, users).await
 }
 

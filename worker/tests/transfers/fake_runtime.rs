@@ -143,6 +143,10 @@ impl VolumeData for FakeRuntime {
         Ok(None)
     }
 
+    async fn redis_config(&self, _container_id: &str, _: &std::path::Path) -> Option<String> {
+        None
+    }
+
     async fn added_paths(&self, _container_id: &str) -> Result<Vec<PathBuf>, Error> {
         Ok(Vec::new())
     }

@@ -12,7 +12,7 @@ use bollard::query_parameters::InspectImageOptions;
 use goat_core::model::volume::bound_directory;
 use goat_core::model::{ClusterId, LifeId, TaskId, TransferId};
 
-use super::container::{fill, inspect, labels};
+use super::container::{fill, inspect, labels, redis_log};
 use super::daemon::error::into_exec_error;
 use super::daemon::timeouts::{self, call_if_exists, with_timeout};
 use super::daemon::{inspect_volume, list_containers};
@@ -232,6 +232,10 @@ impl VolumeData for DockerRuntime {
                 workdir: config.working_dir.unwrap_or_default(),
             }
         }))
+    }
+
+    async fn redis_config(&self, container_id: &str, path: &Path) -> Option<String> {
+        redis_log::read_config(self, container_id, path).await
     }
 
     async fn added_paths(&self, container_id: &str) -> Result<Vec<PathBuf>, Error> {

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::text::{fetch_command, shell_path};
-use goat_core::model::{FailureReason, ServiceFile, TaskId, TaskState};
+use goat_core::model::{FailureReason, ServiceFile, TaskId, TaskState, volume};
 use serde::{Deserialize, Serialize};
 
 use super::labels;
@@ -83,6 +83,20 @@ fn targets(request: &StartRequest) -> Vec<Target<'_>> {
         }
     }
     targets
+}
+
+/// Returns a text file that the task's merge will bring to this path of the container. `None` if the running task was sent the same.
+pub(super) async fn changed_text(runtime: &DockerRuntime, request: &StartRequest, path: &Path) -> Option<String> {
+    let (mount, rest) = volume::mount_with(&request.spec, path)?;
+    let is_covered = request.spec.files.iter().any(|file| Path::new(&file.target) == path);
+    let target = targets(request).into_iter().find(|target| target.file.target == mount.target && !is_covered)?;
+    let entries = archive::read(&std::fs::read(&target.source).ok()?).ok()?;
+    let file = entries.into_iter().find(|entry| entry.path == rest && entry.header.entry_type().is_file())?;
+    let version = (file.path.clone(), Node::of(&file).hash);
+    let users = other_users(runtime, &target.location.volume, request.meta.task).await.ok()?;
+    let mut running = users.iter().filter(|user| user.is_started && user.meta.service == request.meta.service);
+    let is_merged = running.any(|user| files_sent_to(&files::dir_of(runtime.node, user.meta.task)).contains(&version));
+    String::from_utf8(file.data).ok().filter(|_| !is_merged)
 }
 
 /// Returns the service to which a step of `pre_start` belongs.
