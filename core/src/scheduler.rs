@@ -361,12 +361,11 @@ impl<'a> Scheduler<'a> {
                 failures.weights.get(&node.id).copied().unwrap_or(0),
                 cannot_pull,
                 with_data.iter().position(|id| *id == node.id).unwrap_or(usize::MAX),
-                sharers.rank(candidate),
             );
             let cost =
                 if failures.tries_any { None } else { Some((score::cost(candidate, request, nodes), must_pull)) };
             let unmet = spec.placement.affinities.iter().filter(|affinity| !affinity.holds_on(node)).count();
-            (avoided, unmet, counts.of(node), cost, mix(seed ^ node.id.bits()))
+            (avoided, unmet, sharers.rank(candidate), counts.of(node), cost, mix(seed ^ node.id.bits()))
         });
         best.map(|best| best.node.id)
     }

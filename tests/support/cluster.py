@@ -207,7 +207,11 @@ class Cluster:
 
     def add_image_with_volumes(self, name: str, *targets: str) -> None:
         """Gives each worker the image that was added last, under another name and with declared volumes."""
-        changes = quote(" ".join(["VOLUME", *targets]))
+        self.add_image_with(name, " ".join(["VOLUME", *targets]))
+
+    def add_image_with(self, name: str, instruction: str) -> None:
+        """Gives each worker the image that was added last, under another name and with an instruction of a Dockerfile."""
+        changes = quote(instruction)
         for worker in WORKERS:
             self.docker(worker, f"/images/create?fromSrc=-&repo={name}&changes={changes}", "-X", "POST", "-T", self.root / "image.tar")
 

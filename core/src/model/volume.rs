@@ -17,6 +17,7 @@ use super::node::Node;
 use super::spec::{Mode, Mount, ServiceSpec};
 use super::task::Task;
 use super::template::{self, Placeholder};
+use super::{Comparison, Constraint};
 use crate::codec::is_default;
 
 pub const MAX_NAME_BYTES: usize = 255;
@@ -324,6 +325,17 @@ pub fn path_mounts(spec: &ServiceSpec) -> impl Iterator<Item = &Mount> {
     spec.mounts.iter().filter(move |mount| can_move && is_data_path(mount))
 }
 
+/// Whether the constraints of two services contradict each other, so that no node can run both.
+pub fn are_placed_apart(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+    let excludes = |own: &Constraint, its: &Constraint| {
+        let are_equalities = [own, its].iter().all(|it| it.comparison == Comparison::Equal);
+        let is_same_value = own.value == its.value;
+        let is_opposite = if is_same_value { own.equal != its.equal } else { own.equal && its.equal };
+        are_equalities && own.label == its.label && is_opposite
+    };
+    one.placement.constraints.iter().any(|own| other.placement.constraints.iter().any(|its| excludes(own, its)))
+}
+
 /// Returns a path of the nodes through which two services of a stack exchange data, unless a mount says that all nodes have that data.
 pub fn common_path<'a>(one: &'a ServiceSpec, other: &'a ServiceSpec) -> Option<&'a str> {
     let written_for = |writer: &'a ServiceSpec, reader: &'a ServiceSpec| {
@@ -333,7 +345,11 @@ pub fn common_path<'a>(one: &'a ServiceSpec, other: &'a ServiceSpec) -> Option<&
             its.starts_with(own) || (own.starts_with(its) && its.parent().is_some())
         };
         let mut reading = path_mounts(writer).flat_map(|own| reader.mounts.iter().map(move |its| (own, its)));
-        reading.find(|(own, its)| !own.is_shared && !its.is_shared && overlaps(own, its)).map(|(own, _)| &*own.source)
+        // A primary and its standby have the same mount, and each has its own files.
+        let is_own_copy = |own: &Mount, its: &Mount| own == its && are_placed_apart(writer, reader);
+        let is_common =
+            |own: &Mount, its: &Mount| !own.is_shared && !its.is_shared && overlaps(own, its) && !is_own_copy(own, its);
+        reading.find(|(own, its)| is_common(own, its)).map(|(own, _)| &*own.source)
     };
     let are_peers = one.stack().is_some() && one.stack() == other.stack() && one.name != other.name;
     if !are_peers || [one, other].iter().any(|spec| spec.mode == Mode::Global) {

@@ -13,8 +13,8 @@ const MAX_TASKS: usize = 100;
 pub fn split_text(path: &str, own: &BTreeSet<String>, other: &str, its: &BTreeSet<String>) -> Option<String> {
     (!own.is_empty() && !its.is_empty() && own != its).then(|| {
         format!(
-            "on {} and {other} on {} both mount {path:?}, and each sees the files of its own node; give both the constraint \
-             `node.hostname == NODE`, or add `consistency: shared` to the mount if the path is on a server",
+            "on {} and {other} on {} both mount {path:?}, and each sees the files of its own node; if they should share them, give \
+             both the constraint `node.hostname == NODE`, or add `consistency: shared` to the mount if the path is on a server",
             list(own),
             list(its)
         )

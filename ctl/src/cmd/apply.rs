@@ -24,6 +24,7 @@ mod rename_nodes;
 mod rename_rollback;
 mod renames;
 mod rollout;
+mod second_servers;
 pub(super) mod sent_files;
 mod shared_rollback;
 mod shared_routes;

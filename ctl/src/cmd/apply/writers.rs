@@ -1,27 +1,23 @@
 //! Refuses a stack that would give data two writers, before anything is changed.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
+use goat_core::model::ServiceSpec;
 use goat_core::model::validate::{data_warnings, docker_socket_warning, name_warnings, validate_writers};
 use goat_core::model::volume::exclusive_mounts;
-use goat_core::model::{ServiceSpec, postgres, redis};
 use goat_core::service_restore::CurrentService;
 use goat_proto::v1::ChangeSettingsRequest;
 
 use super::findings::Findings;
 use super::mounts::{has_same_program, is_twin};
+use super::second_servers::{self, is_database_directory, is_variant};
 use crate::client::{Control, new_request_id};
-use crate::cmd::changed_mounts::{has_tasks, is_built, source_of, writer_of};
+use crate::cmd::changed_mounts::{is_built, source_of, writer_of};
 use crate::cmd::second_writers::{self, Rivals};
 use crate::command_context::CommandContext;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack};
 use crate::exit::{Failure, print_stderr};
-
-/// The programs of the official images, and the targets of their data.
-const DATABASES: [&str; 4] = ["postgres", "mysqld", "mariadbd", "mongod"];
-const DATABASE_DIRECTORIES: [&str; 3] = ["/var/lib/postgresql", "/var/lib/mysql", "/data/db"];
 
 /// Checks the services that the plan changes, and prints the warnings about them.
 pub(super) async fn check(
@@ -60,29 +56,9 @@ pub(super) async fn check_other_services(
         for rivals in second_writers::find(&context.client, current_spec(current, &spec.name), spec, &others).await? {
             report(&rivals, stack, findings);
         }
-        check_own_databases(stack, current_spec(current, &spec.name), spec, findings);
+        second_servers::check(stack, current, spec, findings);
     }
     Ok(())
-}
-
-/// Refuses a second server of the file on the data of a database, as one for tests that `extends` the real one.
-fn check_own_databases(stack: &Stack, before: Option<&ServiceSpec>, spec: &ServiceSpec, findings: &mut Findings) {
-    let others = stack.services.iter().map(|it| &it.spec).filter(|other| other.name != spec.name && has_tasks(other));
-    let mut rivals = others.filter_map(|other| Rivals::between(before, spec, other));
-    if let Some(rivals) = rivals.find(|it| is_variant(it) && is_database(it) && !it.may_be_apart()) {
-        findings.refuse(rivals.to_string(), "two servers damage one database; give each a volume of its own".into());
-    }
-}
-
-/// Whether both services have the same role, and the same files at the same place.
-fn is_variant(Rivals { spec, own, other, its }: &Rivals<'_>) -> bool {
-    let [own_directory, its_directory] = [spec, other].map(|it| it.env.get(postgres::DIRECTORY_VARIABLE));
-    (&own.target, &own.subpath, own_directory) == (&its.target, &its.subpath, its_directory)
-        && has_same_role(spec, other)
-}
-
-fn is_database(rivals: &Rivals<'_>) -> bool {
-    DATABASE_DIRECTORIES.iter().any(|dir| Path::new(&rivals.own.target).starts_with(dir))
 }
 
 fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
@@ -92,7 +68,7 @@ fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
         let remedy = format!("{other} runs on without its profile: run `goatctl service rm {other}` first; {sharing}");
         // Other services of the file share data on purpose.
         let has_one_image = !is_built(rivals.spec) && has_same_program(rivals.spec, rivals.other);
-        if is_variant(rivals) && (is_database(rivals) || has_one_image) {
+        if is_variant(rivals) && (is_database_directory(rivals) || has_one_image) {
             findings.refuse(rivals.to_string(), remedy);
         } else if is_variant(rivals) {
             findings.warn(format!("{rivals}; {remedy}"));
@@ -104,14 +80,6 @@ fn report(rivals: &Rivals<'_>, stack: &Stack, findings: &mut Findings) {
     } else {
         findings.warn(format!("{rivals}; {sharing}"));
     }
-}
-
-/// Whether two services run the same command, or the server of their images with any options.
-fn has_same_role(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let is_server = |word: &str| word.starts_with('-') || DATABASES.contains(&word) || redis::PROGRAMS.contains(&word);
-    let runs_server = |spec: &ServiceSpec| spec.args.first().is_none_or(|word| is_server(word));
-    let has_same_args = one.args == other.args || (runs_server(one) && runs_server(other));
-    one.command == other.command && has_same_args && !one.runs_once() && !other.runs_once()
 }
 
 /// Whether the service looks like the other one under a new name. Different programs often share data on purpose.
