@@ -72,7 +72,7 @@ def test_force_replaces_the_volume_of_another_program_only_on_a_named_node(clust
     assert (cluster.node_of("data"), rows_of(cluster)) == (target, "rows")
 
 
-def test_files_that_were_copied_into_the_directory_of_docker_are_not_replaced(cluster: Cluster, directory: Path) -> None:
+def test_files_that_were_copied_into_the_directory_of_docker_are_not_replaced(cluster: Cluster) -> None:
     target = other_than(create_database(cluster))
     copied = cluster.files("data", target)
     copied.mkdir(parents=True)
@@ -81,6 +81,8 @@ def test_files_that_were_copied_into_the_directory_of_docker_are_not_replaced(cl
     cluster.docker(target, "/volumes/create", "-H", "Content-Type: application/json", "-d", '{"Name": "data"}')
     expect(cluster.refusal("volume", "move", "data", "--to", target), "of another program")
     assert (copied / "db").read_text() == "rows from rsync"
+    cluster.goatctl("volume", "move", "data", "--to", target, "--force", "--monitor", "0")
+    assert rows_of(cluster) == "rows"
 
 
 def test_a_volume_that_contains_a_store_is_neither_restored_nor_removed(cluster: Cluster) -> None:
