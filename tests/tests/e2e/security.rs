@@ -48,10 +48,14 @@ fn a_removed_worker_stops_its_tasks_and_asks_for_a_new_join() {
         let log = std::fs::read_to_string(&log).expect("the worker has a log");
         log.contains("and its tasks were stopped: to add this machine again")
     });
-    let status = cluster.testcluster("status --json");
-    let status: Value = serde_json::from_str(&status).expect("it is JSON");
-    let members = status["members"].as_array().expect("a list");
-    let w2 = members.iter().find(|member| member["name"] == "w2").expect("w2 is listed");
+    let member = || {
+        let status: Value = serde_json::from_str(&cluster.testcluster("status --json")).expect("it is JSON");
+        let members = status["members"].as_array().expect("a list");
+        members.iter().find(|member| member["name"] == "w2").expect("w2 is listed").clone()
+    };
+    // The worker writes that line before its process ends.
+    until("its process has ended", || member()["condition"] != "running");
+    let w2 = member();
     assert!(w2["condition"]["ended"].as_str().is_some_and(|how| how.contains('3')), "{w2}");
     assert_eq!(sleepers(), 2, "the task of the removed worker still runs");
 }
