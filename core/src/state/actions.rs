@@ -24,18 +24,25 @@ use crate::model::audit::{AuditRecord, words};
 use crate::model::text::{list, rough_duration};
 
 /// Defines one function for each column. The first line names their parameters, so that the rows can use them.
+/// A row names exactly one variant, so none can be a default for later ones.
 macro_rules! actions {
     (
         |$scope:ident, $state:ident, $apply:ident|
-        of_clients { $($asked:pat => { format: $format:expr, deployer: $right:expr, audit: $audit:expr, apply: $effect:expr, })+ }
-        of_members { $($(#[$cfg:meta])? $own:pat => { format: $own_format:expr, apply: $own_effect:expr, })+ }
+        of_clients {$(
+            Action::$asked:ident $({ $($fields:tt)* })? $(($value:ident))? => {
+                format: $format:expr, deployer: $right:expr, audit: $audit:expr, apply: $effect:expr,
+            }
+        )+}
+        of_members {$(
+            $(#[$cfg:meta])? Action::$own:ident $own_fields:tt => { format: $own_format:expr, apply: $own_effect:expr, }
+        )+}
     ) => {
         #[allow(unused_variables, reason = "a row names the fields that any column uses")]
         impl Versioned for Action {
             fn format(&self) -> u8 {
                 match self {
-                    $($asked => $format,)+
-                    $($(#[$cfg])? $own => $own_format,)+
+                    $(Action::$asked $({ $($fields)* })? $(($value))? => $format,)+
+                    $($(#[$cfg])? Action::$own $own_fields => $own_format,)+
                 }
             }
         }
@@ -43,23 +50,23 @@ macro_rules! actions {
         #[allow(unused_variables, reason = "a row names the fields that any column uses")]
         fn authorize_deployer($scope: &Scope<'_>, action: &Action) -> Result<(), Denial> {
             match action {
-                $($asked => $right,)+
-                $($(#[$cfg])? $own => only_admins(),)+
+                $(Action::$asked $({ $($fields)* })? $(($value))? => $right,)+
+                $($(#[$cfg])? Action::$own $own_fields => only_admins(),)+
             }
         }
 
         #[allow(unused_variables, reason = "a row names the fields that any column uses")]
         fn summarize($state: &State, action: &Action) -> Vec<AuditRecord> {
             match action {
-                $($asked => $audit.into(),)+
-                $($(#[$cfg])? $own => summary::unrequested().into(),)+
+                $(Action::$asked $({ $($fields)* })? $(($value))? => $audit.into(),)+
+                $($(#[$cfg])? Action::$own $own_fields => summary::unrequested().into(),)+
             }
         }
 
         pub(super) fn execute($apply: &mut Apply<'_>, action: &Action) -> ApplyResult {
             match action {
-                $($asked => $effect,)+
-                $($(#[$cfg])? $own => $own_effect,)+
+                $(Action::$asked $({ $($fields)* })? $(($value))? => $effect,)+
+                $($(#[$cfg])? Action::$own $own_fields => $own_effect,)+
             }
         }
     };
