@@ -134,7 +134,7 @@ pub(super) async fn check_replaceable(job: &Job<'_>, order: &TransferOrder, name
 async fn check_has_no_unlisted_files(name: &str, staging: &Path) -> Result<(), Error> {
     let Some(dir) = staging.ancestors().nth(2).map(|all| all.join(name).join("_data")) else { return Ok(()) };
     let name = name.to_owned();
-    blocking(move || match dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+    blocking(move || match file_search::has_entries(&dir) {
         true => Err(Error::permanent(format!(
             "the target has files in {}, although Docker does not list the volume {name}; run `docker volume create {name}` there, so \
              that it does, and repeat this command, or choose another node",
