@@ -246,7 +246,7 @@ fn read_stack(root: &Field<'_>, project: &Project, target: &Target, implicit: Im
         dependencies::mark_awaited(&mut read);
     }
     relations::check_routes(&services, &read);
-    backups::warn_about_unread(root, &context.volumes.backups.borrow());
+    backups::warn_about_unread(root, &context.volumes.keys_with_backup.borrow());
     together::place_together(&mut read, &context);
     let inactive = inactive
         .iter()

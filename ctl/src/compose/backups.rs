@@ -1,6 +1,6 @@
 //! `x-goat.backup` of a volume.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use goat_core::model::backup::BackupSettings;
 use goat_core::model::validate::transfers::validate_backup_settings;
@@ -87,8 +87,8 @@ fn command(field: &Field<'_>) -> Vec<String> {
     }
 }
 
-/// The declaration of a volume is read only if a service mounts it. `read` has the results, by the names of their volumes.
-pub fn warn_about_unread(root: &Field<'_>, read: &BTreeMap<String, DeclaredBackup>) {
+/// The declaration of a volume is read only if a service mounts it. `read` has the keys of those with `x-goat.backup`.
+pub fn warn_about_unread(root: &Field<'_>, read: &BTreeSet<String>) {
     // If a volume has settings, this place may hold their anchor.
     if let Some(misplaced) = root.get("x-goat").and_then(|it| it.get("backup")).filter(|_| read.is_empty()) {
         misplaced.warn("has no effect here; put it under the name of a volume");
@@ -98,12 +98,7 @@ pub fn warn_about_unread(root: &Field<'_>, read: &BTreeMap<String, DeclaredBacku
             volume.warn("has no effect here; indent it below the name of a volume");
         }
         let Some(backup) = volume.get("x-goat").and_then(|extension| extension.get("backup")) else { continue };
-        let given = volume.get("name").or_else(|| volume.get("external")?.get("name")).and_then(|name| name.text());
-        let is_its_name = |name: &String| match &given {
-            Some(given) => name == given,
-            None => name == key || name.ends_with(&format!("_{key}")),
-        };
-        if !read.keys().any(is_its_name) {
+        if !read.contains(key) {
             backup.warn("has no effect, since no enabled service mounts the volume; stored settings stay as they are");
         }
     }

@@ -179,6 +179,16 @@ fn misplaced_settings_for_backups_get_a_warning() {
 }
 
 #[test]
+fn backups_of_an_unmounted_volume_get_a_warning_next_to_a_similar_name() {
+    let (_, warnings) = loaded(
+        "services: {db: {image: 'a:1', volumes: ['db_data:/d']}}
+volumes: {data: {x-goat: {backup: false}}, db_data: {x-goat: {backup: false}}}",
+    );
+    let unread = Vec::from_iter(warnings.iter().filter(|warning| warning.contains("no enabled service mounts")));
+    assert!(matches!(unread[..], [only] if only.contains("volumes.data.x-goat.backup: ")), "{warnings:?}");
+}
+
+#[test]
 fn options_of_an_included_file_get_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
     let included = "services: {db: {image: 'a:1', restart: always}}\nx-goat: {paths: node, anchor: {a: b}}\n";

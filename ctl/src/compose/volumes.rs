@@ -39,6 +39,8 @@ pub struct Volumes<'a> {
     target: &'a Target,
     external: RefCell<BTreeSet<String>>,
     pub backups: RefCell<BTreeMap<String, super::backups::DeclaredBackup>>,
+    /// The keys in the file of the volumes that `backups` has by their names.
+    pub keys_with_backup: RefCell<BTreeSet<String>>,
 }
 
 /// An entry of `volumes` in either form.
@@ -53,7 +55,14 @@ struct Entry {
 
 impl<'a> Volumes<'a> {
     pub fn new(declared: Option<Field<'a>>, project: &'a Project, target: &'a Target) -> Self {
-        Self { declared, project, target, external: RefCell::default(), backups: RefCell::default() }
+        Self {
+            declared,
+            project,
+            target,
+            external: RefCell::default(),
+            backups: RefCell::default(),
+            keys_with_backup: RefCell::default(),
+        }
     }
 
     pub fn into_external(self) -> BTreeSet<String> {
@@ -176,6 +185,7 @@ impl<'a> Volumes<'a> {
         self.external.borrow_mut().extend(exists.then(|| name.clone()));
         let backup =
             volume.get("x-goat").and_then(|extension| super::backups::read(&extension, &name, &self.target.stack));
+        self.keys_with_backup.borrow_mut().extend(backup.is_some().then(|| key.to_owned()));
         self.backups.borrow_mut().extend(backup.map(|settings| (name.clone(), settings)));
         (name, (options != v1::VolumeOptions::default()).then_some(options))
     }
