@@ -24,7 +24,7 @@ use std::path::Path;
 
 use goat_core::model::template;
 use goat_core::model::text::list;
-use goat_core::model::volume::{self, may_be_named, split_path_record};
+use goat_core::model::volume::{self, bound_directory, may_be_named, split_path_record};
 use goat_core::model::{Mode, Mount, RestartCondition, ServiceSpec, VolumeOptions};
 use goat_proto::v1::{ListTasksRequest, Volume};
 
@@ -65,6 +65,11 @@ impl KnownData {
     pub fn lacks(&self, mount: &Mount, spec: &ServiceSpec) -> bool {
         is_local_volume(mount, spec) && !self.has(mount, spec)
     }
+}
+
+/// Returns the directory of the node to which the volume of a mount is bound.
+pub fn device_of(mount: &Mount) -> Option<&String> {
+    mount.volume.as_ref().and_then(|volume| bound_directory(|key| volume.options.get(key)))
 }
 
 /// A target in a container that loses its data.

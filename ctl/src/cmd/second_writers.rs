@@ -3,10 +3,10 @@
 use std::fmt;
 use std::path::Path;
 
-use goat_core::model::volume::{bound_directory, exclusive_mounts};
+use goat_core::model::volume::exclusive_mounts;
 use goat_core::model::{Mode, Mount, ServiceSpec, template};
 
-use super::changed_mounts::{describe, has_tasks, is_built, is_writing, source_of, writer_of};
+use super::changed_mounts::{describe, device_of, has_tasks, is_built, is_writing, source_of, writer_of};
 use crate::client::Client;
 use crate::exit::{Failure, print_stderr};
 use crate::rows::spec_of;
@@ -124,8 +124,7 @@ fn writer_in_directory<'a>(spec: &'a ServiceSpec, other: &Mount) -> Option<&'a M
 
 /// Returns the path of a mount, or the directory to which its volume is bound.
 fn directory_of(mount: &Mount) -> Option<&str> {
-    let bound = mount.volume.as_ref().and_then(|volume| bound_directory(|key| volume.options.get(key)));
-    Some(bound.unwrap_or(&mount.source).as_str()).filter(|path| path.starts_with('/'))
+    Some(device_of(mount).unwrap_or(&mount.source).as_str()).filter(|path| path.starts_with('/'))
 }
 
 #[cfg(test)]

@@ -109,6 +109,8 @@ def test_a_removed_stack_names_the_volume_that_it_leaves(cluster: Cluster, proje
     cluster.goatctl("stack", "rm", project.name)
     project.write({"db": service("new:/data")}, volumes={"new": {}})
     expect(project.apply("--dry-run"), f"{project.name}_new is new and starts empty", f"{project.name}_old")
+    project.write({"db": service("new:/data")}, volumes={"new": {"driver_opts": {"type": "none", "o": "bind", "device": "/srv/db"}}})
+    expect(project.apply("--dry-run"), f"{project.name}_new is new and starts with only the files of /srv/db", f"{project.name}_old")
 
 
 def test_a_fresh_checkout_does_not_replace_sent_files(cluster: Cluster, project: Project) -> None:

@@ -12,7 +12,7 @@ use goat_core::service_restore::CurrentService;
 
 use super::empty_starts::has_service_id;
 use super::findings::Findings;
-use crate::cmd::changed_mounts::{self, KnownData, MountChange, is_built, mount_at, source_of};
+use crate::cmd::changed_mounts::{self, KnownData, MountChange, device_of, is_built, mount_at, source_of};
 use crate::cmd::file::version;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack, StackFile};
@@ -212,7 +212,9 @@ impl Comparison<'_> {
         }
         for (name, earlier) in candidates.into_iter().filter(|(_, earlier)| !earlier.is_empty()) {
             let sent = self.stack.sent_directories.iter().find(|it| it.volume == name && !it.files.is_empty());
-            let content = sent.map_or_else(|| "empty".to_owned(), |it| format!("with only the files of {}", it.path));
+            let mut own = self.mounts().filter(|(spec, mount)| source_of(mount, spec) == name);
+            let directory = sent.map(|it| &it.path).or_else(|| own.find_map(|(_, mount)| device_of(mount)));
+            let content = directory.map_or_else(|| "empty".to_owned(), |path| format!("with only the files of {path}"));
             findings.warn(format!(
                 "the volume {name} is new and starts {content}; if it should have the data of {}, mount a volume with that `name`",
                 list(earlier)
