@@ -135,6 +135,9 @@ pub struct CompletedBackup {
     /// The warnings of its transfer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub warning: String,
+    /// Its life, if a restore has given the volume another one since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_life: Option<LifeId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -210,6 +213,11 @@ impl VolumeBackups {
     /// Like [`Self::saved_life`], in this store or the former one.
     pub fn life_in_any_store(&self) -> Option<LifeId> {
         self.saved_life().or(self.former_store.as_ref().map(|former| former.life))
+    }
+
+    /// Returns the last backup, unless a restore has brought other data since. Only this one may be promised to a user.
+    pub fn last_of_saved_life(&self) -> Option<&CompletedBackup> {
+        self.last.as_ref().filter(|last| last.other_life.is_none())
     }
 
     pub fn last_in_any_store(&self) -> Option<&CompletedBackup> {

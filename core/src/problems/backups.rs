@@ -74,6 +74,14 @@ fn way_back(state: &State, row: &VolumeBackups, now_ms: u64) -> Option<String> {
         return None;
     }
     let fate = if state.is_node_gone(copy.node) { "has left the cluster with it" } else { "is down" };
+    if row.last.is_some() && row.last_of_saved_life().is_none() {
+        return Some(format!(
+            "the volume {volume} is on {}, which {fate}, and its last backup is of the data that a restore has replaced; \
+             `goatctl volume backups {volume}` lists its backups, and `goatctl volume restore {volume} --backup ID` takes one; \
+             if the data came with --as, repeat that restore",
+            copy.node_name
+        ));
+    }
     let Some(last) = &row.last else {
         return Some(format!(
             "the volume {volume} is on {}, which {fate}, and this cluster has made no backup of it; `goatctl volume backups \

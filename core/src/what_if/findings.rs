@@ -170,7 +170,7 @@ impl Search<'_> {
         }
         // The backups of an earlier life do not have this data.
         let backups = self.state.backups_of(name).filter(|row| !self.state.awaits_restore(row));
-        let backup_at_ms = backups.and_then(|row| Some(row.last.as_ref()?.at_ms));
+        let backup_at_ms = backups.and_then(|row| Some(row.last_of_saved_life()?.at_ms));
         let backup = match backup_at_ms {
             None => "it has no backup".into(),
             Some(at_ms) => format!("its last backup is {} old", rough_duration(self.now_ms.saturating_sub(at_ms))),

@@ -222,7 +222,7 @@ pub(super) fn back_up(state: &State, name: &str) -> String {
         Some(row) if state.awaits_restore(row) => {
             format!("# {name} has started empty; `goatctl status` names both ways on")
         }
-        Some(row) if row.last.is_none() => backup,
+        Some(row) if row.last_of_saved_life().is_none() => backup,
         Some(row)
             if matches!(row.settings.method, BackupMethod::Dump { .. }) && row.settings.load_command.is_empty() =>
         {

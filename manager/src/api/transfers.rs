@@ -149,6 +149,7 @@ fn describe_backups(state: &State, row: &VolumeBackups, now_ms: u64, grant: &Gra
         is_late: row.late_since_ms(now_ms).is_some(),
         life: row.life_in_any_store().map(|life| life.to_string()).unwrap_or_default(),
         awaits_restore: state.awaits_restore(row),
+        is_last_of_other_life: row.last.as_ref().is_some_and(|last| last.other_life.is_some()),
         earlier_bytes: row.last.as_ref().map_or(0, |last| last.earlier_bytes),
         last_output: row.last.as_ref().filter(|_| !is_hidden).map(|last| last.output.clone()).unwrap_or_default(),
     }

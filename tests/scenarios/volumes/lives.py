@@ -396,7 +396,11 @@ def test_a_volume_that_has_got_the_backup_of_another_one_is_saved(cluster: Clust
     back_up(cluster, "--pause", *store_flags(directory))
     cluster.goatctl("volume", "restore", "old", "--as", "data", "--force", "--monitor", "0")
     expect(cluster.refusal("volume", "restore", "data", "--force"), "--backup ID")
+    expect(cluster.goatctl("volume", "backups"), "the last backup is of the data that a restore has replaced")
+    home = cluster.node_of("data")
+    expect(cluster.attempt("what-if", home).stdout, f"the volume data is only on {home}; it has no backup")
     back_up(cluster)
+    assert "has replaced" not in cluster.goatctl("volume", "backups")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
     assert rows_of(cluster) == "rows"
 

@@ -216,7 +216,7 @@ pub(super) fn record_success(
             row.dump_mounts = mounts_of(apply.state, volume, service);
         }
     }
-    if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
+    if is_other && before.last_of_saved_life().is_some_and(|last| !last.has_other_command) && before.life == life {
         // It may have only a part of the data, so it stands for no earlier backup or copy.
         row.saved_copy = before.saved_copy.map(|saved| SavedCopy { at_ms: apply.now_ms, ..saved });
     } else {
@@ -233,6 +233,7 @@ pub(super) fn record_success(
             output,
             has_other_command: is_other,
             warning,
+            other_life: None,
         });
     }
     put(apply, row);
@@ -317,7 +318,11 @@ pub(in crate::state) fn record_restore(apply: &mut Apply<'_>, volume: &str, life
         let failure = row.failure.clone().filter(|failure| failure.error != empty_start_text(volume));
         // A copy that the restore has set aside may be newer than the backup.
         let saved_copy = saved_copy(apply, volume).map(|saved| SavedCopy { last_use: Version(0), ..saved });
-        put(apply, VolumeBackups { life: Some(life), failure, saved_copy, former_store: None, ..row });
+        let last = row.last.clone().map(|last| CompletedBackup {
+            other_life: last.other_life.or(row.saved_life()).filter(|own| *own != life),
+            ..last
+        });
+        put(apply, VolumeBackups { last, life: Some(life), failure, saved_copy, former_store: None, ..row });
     }
 }
 

@@ -69,6 +69,37 @@ fn a_lost_volume_without_a_backup_of_this_cluster_leads_to_its_store() {
     assert!(text.contains("has made no backup of it; `goatctl volume backups data` lists"), "{text}");
 }
 
+/// Restores a backup of this life on the volume's node.
+fn restore_life(leader: &mut Leader, life: LifeId) {
+    let backup = BackupReference { store: store(), volume: "data".into(), snapshot: "ab".into() };
+    let work = TransferWork::Restore { backup, overwrites: true };
+    let id = TransferId::from_bits(leader.now_ms);
+    leader.done(Action::ChangeTransfers(TransferChange::start(id, vec!["data".into()], SOURCE, work)));
+    for phase in [TransferPhase::Preparing, TransferPhase::Copying] {
+        let progress = TransferProgress { life: Some(life), ..TransferProgress::default() };
+        leader.done(Action::ChangeTransfers(TransferChange::Complete { id, phase, progress }));
+        leader.run_workers();
+    }
+    assert_eq!(leader.state.transfer(id).map(|row| row.phase), Some(TransferPhase::Done));
+    leader.advance_clock(1);
+}
+
+#[test]
+fn the_last_backup_is_promised_only_while_the_volume_has_its_life() {
+    for (returns, promise) in [(false, "is of the data that a restore has replaced"), (true, "has a backup that is")] {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        follow_schedule(&mut leader, 1);
+        advance_to(&mut leader, TransferPhase::Done);
+        let saved = life(&leader);
+        restore_life(&mut leader, LifeId::from_bits(77));
+        if returns {
+            restore_life(&mut leader, saved);
+        }
+        lose(&mut leader, SOURCE);
+        assert!(warnings(&leader).contains(promise), "{}", warnings(&leader));
+    }
+}
+
 #[test]
 fn a_move_continues_a_life() {
     let mut leader = running(mounting("data", 1));

@@ -410,6 +410,7 @@ fn to_json(row: &VolumeBackups) -> serde_json::Value {
         "late": row.is_late,
         "life": non_empty(&row.life),
         "awaits_restore": row.awaits_restore,
+        "last_is_of_other_life": row.is_last_of_other_life,
         "last_is_small": row.earlier_bytes > 0,
         "last_output": non_empty(&row.last_output),
         "error": non_empty(&row.error),
@@ -421,6 +422,8 @@ fn problem(row: &VolumeBackups) -> String {
         "the volume has other data than its backups; see `goatctl status`".into()
     } else if row.is_late {
         format!("late {}", row.error)
+    } else if row.error.is_empty() && row.is_last_of_other_life {
+        "the last backup is of the data that a restore has replaced".into()
     } else if row.error.is_empty() && row.earlier_bytes > 0 {
         format!("an earlier backup has {}", format_bytes(row.earlier_bytes))
     } else {

@@ -75,7 +75,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     {
         // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
         let listings = stores::read(&context.client, &name, None, store.clone()).await?;
-        let dump = check_dump(&listings.backups(), lost, &snapshot)?;
+        let dump = check_dump(&listings.backups(), &row, lost, &snapshot)?;
         check_last_is_listed(&listings.backups(), &row, &store, &snapshot)?;
         parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), &name);
         check_empty_start(lost, &volumes, force)?;

@@ -42,6 +42,7 @@ fn backup(row: &VolumeBackups) -> Html {
         @if row.awaits_restore { (badge(Tone::Warning, "suspended")) " the volume has started empty" }
         @else if !row.error.is_empty() { (state("failed")) " " (row.error) }
         @else if row.is_late { (badge(Tone::Warning, "late")) " " (ago(row.last_at_ms)) }
+        @else if row.is_last_of_other_life { (badge(Tone::Warning, "outdated")) " a restore has replaced its data" }
         @else if row.earlier_bytes > 0 { (badge(Tone::Warning, "small")) " " (ago(row.last_at_ms)) }
         @else if row.last_at_ms > 0 { (badge(Tone::Good, "saved")) " " (ago(row.last_at_ms)) }
         @else { (state("planned")) }

@@ -236,11 +236,11 @@ pub(super) async fn check_nodes_have_dump(
 }
 
 /// Refuses what the node would refuse after the empty start. Returns the id of the dump.
-pub(super) fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<String, Failure> {
+pub(super) fn check_dump(backups: &[Backup], row: &VolumeBackups, lost: &Volume, id: &str) -> Result<String, Failure> {
     let stored = |it: &Backup| StoredBackup {
         id: it.id.clone(),
         time: it.time.clone(),
-        cluster: String::new(),
+        cluster: it.cluster_id.clone(),
         life: it.life.parse().unwrap_or(LifeId::ADOPTED),
         is_dump: it.method == DUMP_METHOD,
         size_bytes: it.size_bytes,
@@ -250,9 +250,22 @@ pub(super) fn check_dump(backups: &[Backup], lost: &Volume, id: &str) -> Result<
         has_other_command: it.has_other_command,
         command_checksum: it.command_checksum,
     };
-    let wanted = Wanted { volume: &lost.name, id, cluster: "", life: lost.life.parse().ok(), is_dump: true };
+    let last = backups.iter().find(|it| !row.last_snapshot.is_empty() && it.id.starts_with(&row.last_snapshot));
+    let saved_life = row.life.parse().ok();
+    let wanted = Wanted {
+        volume: &lost.name,
+        id,
+        cluster: last.map_or("", |it| &it.cluster_id),
+        life: saved_life.or_else(|| lost.life.parse().ok()),
+        is_dump: true,
+    };
     let catalogue = Catalogue(backups.iter().map(stored).collect());
     let chosen = catalogue.choose(wanted).map_err(Failure::failed)?;
+    // The life in the row says nothing about another store.
+    if last.is_some() && saved_life.is_some() {
+        chosen.check_life(wanted).map_err(Failure::failed)?;
+    }
+    catalogue.check_skips_no_later_life(chosen, wanted).map_err(Failure::failed)?;
     // The list does not say which backups a user has confirmed, so only the node's verdict is certain.
     if id.is_empty() && !chosen.is_confirmed {
         let text = format!("the newest dump, {:.8}, is far smaller than an earlier backup", chosen.id);
@@ -368,6 +381,33 @@ mod tests {
                 [Backup { id: listed.into(), time: format!("1970-01-01T00:00:0{second}Z"), ..Backup::default() }];
             let verdict = check_last_is_listed(&backups, &row, &store(path), wanted);
             assert_eq!(verdict.is_ok(), is_accepted, "{listed} {path} {wanted}");
+        }
+    }
+
+    #[test]
+    fn a_dump_of_another_life_is_refused_before_the_empty_start() {
+        let life = |bits| LifeId::from_bits(bits).to_string();
+        let dump = |id: &str, bits| Backup {
+            id: id.into(),
+            method: DUMP_METHOD.into(),
+            cluster_id: "own".into(),
+            life: life(bits),
+            ..Backup::default()
+        };
+        let backups = [dump("aa", 1), dump("bb", 2)];
+        for (restored, id, expected) in [
+            (2, "", Ok("bb")),
+            (1, "", Err("is newer, and has other data")),
+            (1, "aa", Ok("aa")),
+            (3, "", Err("no backup of the data that data has had last")),
+        ] {
+            let row = VolumeBackups { life: life(restored), last_snapshot: "bb".into(), ..Default::default() };
+            let lost = Volume { name: "data".into(), life: life(restored), ..Volume::default() };
+            match (check_dump(&backups, &row, &lost, id), expected) {
+                (Ok(chosen), Ok(expected)) => assert_eq!(chosen, expected),
+                (Err(refusal), Err(expected)) => assert!(refusal.message.contains(expected), "{refusal}"),
+                (found, _) => panic!("{restored} {id}: {found:?}"),
+            }
         }
     }
 
