@@ -11,6 +11,7 @@ mod check;
 pub(super) mod data;
 mod default_network;
 mod empty_starts;
+mod ended_servers;
 mod fill_order;
 mod findings;
 mod image_volumes;
@@ -82,6 +83,7 @@ impl Additions {
         findings: &mut Findings,
     ) -> Result<(), Failure> {
         split_paths::warn(&context.client, stack).await;
+        ended_servers::warn(&context.client, stack).await;
         init_scripts::warn(&context.client, stack).await;
         self.arrivals.warn_of_failed(&context.client).await?;
         self.sent.report_conflicts(&context.client).await;

@@ -15,7 +15,7 @@ pub mod restore;
 mod scripts;
 mod set_aside;
 mod similar_names;
-mod steps;
+pub(super) mod steps;
 mod stores;
 pub mod transfer;
 pub mod unrecorded;

@@ -106,6 +106,13 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
             warn_of_retries(spec, volume);
             continue;
         }
+        if task_state.as_ref().is_ok_and(|state| *state == TaskState::Complete)
+            && !spec.runs_once()
+            && spec.is_evidently_server()
+        {
+            print_stderr(&ended_server_warning(&spec.name));
+            continue;
+        }
         let state = match task_state {
             Ok(TaskState::Complete) => "has completed",
             Ok(TaskState::Running) if will_end => "is running",
@@ -120,6 +127,12 @@ pub(super) async fn name_completed(context: &CommandContext, volume: &str, names
         ));
     }
     Ok(())
+}
+
+pub fn ended_server_warning(name: &str) -> String {
+    format!(
+        "warning: {name} has ended, and its restart policy does not start it again; if it should serve, run `goatctl service restart {name}`"
+    )
 }
 
 /// Names the services that have run from start to end during a transfer that has now replaced the data, as the step of an `apply`
