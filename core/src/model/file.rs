@@ -24,6 +24,8 @@ pub const MAX_FILE_LABELS_BYTES: usize = 4 << 10;
 pub const SENT_FILES_LIST: &str = ".goat-files";
 /// The directory of a volume with the versions that a merge has set aside.
 pub const KEPT_FILES_DIR: &str = ".goat-kept";
+/// The archive in a volume with all that an open merge has replaced.
+pub const UNDO_FILE: &str = ".goat-undo";
 /// The gzip comment of an archive whose changed owners and modes are meant for the files that a volume has.
 pub const ARCHIVE_WITH_MODES: &str = "modes";
 /// The same, if the user has changed the directory's owner or mode. It is applied even if the volume has no record of the earlier one.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::commands::{candidates, command_service, writes};
+use super::commands::{candidates, command_service, is_step, writes};
 use super::groups::slots_moving;
 use crate::model::backup::BackupMethod;
 use crate::model::transfer::{Transfer, TransferPhase, TransferWork};
@@ -146,7 +146,8 @@ pub(super) fn revocable_update(state: &State, row: &Transfer) -> Option<String> 
         .map(|(_, spec)| format!("the update of {}", spec.name))
 }
 
-/// Returns the update or the restart that a move or a pause waits for, as text. A frozen task cannot fail, so it would pass its monitor time.
+/// Returns the update, the step or the restart that a move or a pause waits for, as text. A frozen task cannot fail, so it would pass its
+/// monitor time.
 pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> {
     let pauses = matches!(&row.work, TransferWork::Backup(settings) if settings.method == BackupMethod::Pause);
     if row.started_at_ms + UPDATE_WAIT_MS <= state.clock_ms() {
@@ -163,6 +164,10 @@ pub(super) fn monitored_change(state: &State, row: &Transfer) -> Option<String> 
         };
         if state.current_update(task.service).is_some_and(|update| update.spec_version == task.spec_version) {
             return Some(format!("the update of {}", spec.name));
+        }
+        // A backup of half a migration fits neither release.
+        if !task.state.is_terminal() && (spec.is_marked_as_awaited() || is_step(state, spec)) {
+            return Some(format!("{} to complete, since another service awaits that", spec.name));
         }
         // A successor that starts first is monitored also without an update.
         if task.handover.is_some_and(|handover| handover.is_requested) && !task.is_held() {

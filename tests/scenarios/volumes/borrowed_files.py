@@ -89,3 +89,36 @@ def test_a_conflict_stops_a_migration_before_it_replaces_a_file(project: Project
     project.cluster.goatctl("service", "restart", "app-migrate", "--monitor", "0")
     project.apply()
     assert project.inside("web", "cat /src/runs /src/orders").split() == ["ran", "ran", "2"]
+
+
+def start_conversion(project: Project) -> None:
+    """Leaves a step running that has converted the program's rows into a new file of the project. Its second attempt does nothing."""
+    project.write("src/code", "1")
+    project.define(web=service("./src:/src", pre_start=[step("true")]))
+    project.apply()
+    project.write("src/users", "none")
+    script = "cd /src; [ -e busy ] && exit; echo rows >users; touch busy; until [ -e go ]; do sleep 0.1; done"
+    project.define(web=service("./src:/src", pre_start=[step(script)]))
+    project.apply("--detach")
+    wait_until("the step has converted the rows", (project.cluster.files("app__copy.src") / "busy").exists)
+
+
+def test_the_import_of_an_export_during_a_step_has_the_work_of_that_step(project: Project, directory: Path) -> None:
+    start_conversion(project)
+    project.cluster.goatctl("volume", "export", "app__copy.src", directory / "src.tar")
+    (project.cluster.files("app__copy.src") / "go").touch()
+    project.apply()
+    imported = project.cluster.attempt("volume", "import", "app__copy.src", directory / "src.tar", "--force", "--monitor", "0s")
+    assert project.inside("web", "cat /src/users") == "rows"
+    expect(imported.stderr, "were saved while a step or an update was changing them")
+
+
+def test_apply_names_a_server_that_has_ended(project: Project) -> None:
+    script = "trap exit TERM; until [ -e /src/end ]; do sleep 0.1; done"
+    check = {"healthcheck": {"test": ["CMD", "sh", "-c", "true"], "interval": "0.2s"}}
+    project.write("src/code", "1")
+    project.define(web=service("./src:/src", script=script, restart="no") | check)
+    assert "has ended" not in project.apply()
+    (project.cluster.files("app__copy.src") / "end").touch()
+    wait_until("the server has ended", lambda: not project.cluster.running("app-web"))
+    expect(project.apply(), "app-web has ended", "`goatctl service restart app-web`")

@@ -13,6 +13,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use goat_core::model::file::{KEPT_FILES_DIR, UNDO_FILE};
 use goat_core::model::transfer::TransferPhase;
 use goat_core::model::{LifeId, TransferId};
 use goat_proto::convert::WireEnum;
@@ -179,6 +180,12 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
     let next = NextServer::all_of(job, order).await?;
     redis_files::check_are_read(job, &next, name, &staged.dir).await?;
     postgres_files::check_are_read(job, &next, name, &staged.dir).await?;
+    if staged.dir.join(UNDO_FILE).is_file() {
+        job.warn(&format!(
+            "the new files of {name} were saved while a step or an update was changing them, so check the data; a task of another \
+             release moves what was written into the project's new files to {KEPT_FILES_DIR}"
+        ));
+    }
     if job.machine.volumes().find_volume(name).await?.is_some() {
         staged.check_loses_no_backup(job, order, name).await?;
         warn_of_undeletable(job, name).await?;

@@ -219,17 +219,16 @@ fn a_backup_does_not_stop_a_task_with_an_anonymous_volume() {
 
 #[test]
 fn a_backup_waits_for_a_step_that_another_service_awaits() {
-    let mut leader = scheduled(running(restarting(RestartCondition::No, mounting("data", 1))), BackupMethod::Stop);
-    let mut web = plain_spec("web", 1);
-    web.placement.after = vec!["db".into()];
-    leader.start(2, web);
-    follow_schedule(&mut leader, 1);
-    report(&mut leader, Ok(()));
-    assert_eq!(phase(&leader), TransferPhase::Preparing);
-    leader.report(leader.newest(DB, 1).id, TaskState::Complete);
-    advance_to(&mut leader, TransferPhase::Done);
-    leader.run_workers();
-    assert_eq!(leader.picture(DB), ["1 complete w1"]);
+    for method in [BackupMethod::Stop, BackupMethod::Pause] {
+        let mut leader = scheduled(with_awaited_step(), method.clone());
+        follow_schedule(&mut leader, 1);
+        report(&mut leader, Ok(()));
+        assert_eq!(phase(&leader), TransferPhase::Preparing, "{method:?}");
+        leader.report(leader.newest(DB, 1).id, TaskState::Complete);
+        advance_to(&mut leader, TransferPhase::Done);
+        leader.run_workers();
+        assert_eq!(leader.picture(DB), ["1 complete w1"]);
+    }
 }
 
 fn with_awaited_step() -> Leader {
@@ -437,9 +436,14 @@ fn a_move_does_not_leave_a_volume_behind_that_was_added_during_the_copy() {
 
 #[test]
 fn a_restore_starts_a_server_that_was_given_up_but_no_migration() {
-    for (ports, picture) in [(vec![tcp(5432)], "1 running w1"), (Vec::new(), "1 failed w1")] {
+    for (ports, end, picture) in [
+        (vec![tcp(5432)], TaskState::Failed, "1 running w1"),
+        // It may be a migration that has copied the keys of its server.
+        (vec![tcp(5432)], TaskState::Complete, "1 complete w1"),
+        (Vec::new(), TaskState::Failed, "1 failed w1"),
+    ] {
         let mut leader = running(restarting(RestartCondition::No, ServiceSpec { ports, ..mounting("data", 1) }));
-        leader.fail(leader.newest(DB, 1).id, "exit");
+        leader.report(leader.newest(DB, 1).id, end);
         leader.run_workers();
         leader.done(crate::files::create("password", 9));
         leader.done(restore(SOURCE, true));

@@ -11,6 +11,7 @@
 //! | another task that runs once ends, next to a service that merges for itself | the same |
 //! | such a task fails, next to any other service | the same |
 //! | a task starts after a merge that was interrupted | that merge is undone first |
+//! | a task starts after a borrower has ended unseen | the same, unless the task has the borrower's files |
 //!
 //! The volume itself has the [list](list) of what was merged, so that it is also right after a move or a restore.
 
@@ -234,7 +235,7 @@ async fn fill_one(
     // An open merge that no task needs was interrupted, or its task has ended unseen.
     let is_needed = |borrowers: &[TaskId]| users.iter().any(|user| borrowers.contains(&user.meta.task));
     if directory.borrowers().is_some_and(|borrowers| !is_needed(borrowers)) {
-        directory.undo(own.task).await?;
+        directory.take_over(seed, own.task, runs_once(request)).await?;
         directory = Directory::read(access).await?;
     }
 

@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use goat_core::model::file::{KEPT_FILES_DIR, MAX_UNPACKED_BYTES, SENT_FILES_LIST};
+use goat_core::model::file::{KEPT_FILES_DIR, MAX_UNPACKED_BYTES, SENT_FILES_LIST, UNDO_FILE};
 use goat_core::model::{FailureReason, TaskId};
 use tar::EntryType;
 use tracing::{info, warn};
 
-use super::list::{Access, Intent, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, UNDO, nodes_of};
+use super::list::{Access, Intent, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, nodes_of};
 use super::merge::{Found, Merge, Plan};
 use super::{inodes, space};
 use crate::runtime::Error;
@@ -192,9 +192,9 @@ impl<'a> Directory<'a> {
         };
         let begun = self.list_with(Some(open.clone()));
         let below_root =
-            plan.replaced.iter().map(|entry| Entry { path: Path::new(UNDO).join(&entry.path), ..entry.clone() });
+            plan.replaced.iter().map(|entry| Entry { path: Path::new(UNDO_FILE).join(&entry.path), ..entry.clone() });
         let undo = archive::write(below_root).map_err(|error| self.access.failed(error))?;
-        let undo = Access { mode: 0o600, ..Access::DEFAULT }.entry(UNDO, EntryType::Regular, undo);
+        let undo = Access { mode: 0o600, ..Access::DEFAULT }.entry(UNDO_FILE, EntryType::Regular, undo);
         self.access.write(vec![undo, self.list_entry(&begun)?]).await?;
 
         info!(task_id = %occasion.task, volume = self.access.volume(), files = plan.written.len(), "merging sent files");
@@ -329,7 +329,7 @@ impl<'a> Directory<'a> {
     /// Puts back what an open merge has replaced, and deletes what it has added. Changes since then are set aside, or spared.
     pub(super) async fn undo(&self, task: TaskId) -> Result<(), Error> {
         let Some(open) = self.open_merge() else { return Ok(()) };
-        let Some(archive) = read_file(self.access, Path::new(UNDO)).await? else {
+        let Some(archive) = read_file(self.access, Path::new(UNDO_FILE)).await? else {
             warn!(task_id = %task, volume = self.access.volume(), "a merge cannot be undone, since its record was deleted");
             return self.commit().await;
         };
@@ -409,6 +409,19 @@ impl<'a> Directory<'a> {
         directory.undo(task).await
     }
 
+    /// Ends an open merge whose task is gone, or passes it to this task. One that has brought all files of the seed is not undone,
+    /// so that what was written into them stays.
+    pub(super) async fn take_over(&self, seed: &Seed, task: TaskId, runs_once: bool) -> Result<(), Error> {
+        let has_files = self.list.as_ref().is_some_and(|list| list.revision == seed.revision);
+        match self.open_merge().filter(|open| has_files && !open.borrowers.is_empty()) {
+            None => self.undo(task).await,
+            Some(open) if runs_once => {
+                self.write_list(&self.list_with(Some(OpenMerge { borrowers: vec![task], ..open.clone() }))).await
+            }
+            Some(_) => self.commit().await,
+        }
+    }
+
     /// Makes an open merge final.
     pub(super) async fn commit(&self) -> Result<(), Error> {
         self.write_list(&self.list_with(None)).await
@@ -435,7 +448,7 @@ impl<'a> Directory<'a> {
 
     async fn write_list(&self, list: &List) -> Result<(), Error> {
         self.access.write(vec![self.list_entry(list)?]).await?;
-        if list.open.is_none() { self.access.delete(vec![UNDO.into()]).await } else { Ok(()) }
+        if list.open.is_none() { self.access.delete(vec![UNDO_FILE.into()]).await } else { Ok(()) }
     }
 
     /// Whether the directory has nothing but directories.

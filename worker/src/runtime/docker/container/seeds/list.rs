@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use flate2::read::GzDecoder;
 use goat_core::model::file::{
     ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, KEPT_FILES_DIR, RETURN_LABEL,
-    SENT_FILES_LIST,
+    SENT_FILES_LIST, UNDO_FILE,
 };
 use goat_core::model::{ClusterId, ServiceFile, TaskId};
 use goat_proto::images::Hash;
@@ -27,8 +27,6 @@ use tar::EntryType;
 use crate::task::StartRequest;
 use crate::task::archive::{self, Entry};
 
-/// The archive of all that an open merge has replaced.
-pub(super) const UNDO: &str = ".goat-undo";
 /// Merges that can be taken back by a rollback.
 const MAX_HISTORY: usize = 32;
 
@@ -181,7 +179,7 @@ impl Seed {
         let mut entries = archive::read(bytes)?;
         // Users copy volumes back into their projects.
         entries.retain(|entry| {
-            ![SENT_FILES_LIST, KEPT_FILES_DIR, UNDO, "."].iter().any(|own| entry.path.starts_with(own))
+            ![SENT_FILES_LIST, KEPT_FILES_DIR, UNDO_FILE, "."].iter().any(|own| entry.path.starts_with(own))
         });
         // Archives of other programs may leave out directories.
         let paths: BTreeSet<&Path> = entries.iter().map(|entry| &*entry.path).collect();
@@ -303,7 +301,7 @@ pub(super) struct PastMerge {
     pub kept: BTreeMap<PathBuf, PathBuf>,
 }
 
-/// A merge that may still be undone. The file [`UNDO`] has what it has replaced.
+/// A merge that may still be undone. The file [`UNDO_FILE`] has what it has replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OpenMerge {
     /// The tasks that need the files. Empty until all files are written.
@@ -349,6 +347,9 @@ pub(super) struct List {
     /// The paths that the merges of this revision have set aside, each with its new place. goatctl reports them.
     #[serde(default)]
     kept: BTreeMap<PathBuf, PathBuf>,
+    /// Those of `kept` that an undoing has set aside. The next revision reports them, too, since it may follow at once.
+    #[serde(default)]
+    kept_by_undoing: BTreeMap<PathBuf, PathBuf>,
     /// [`Outcome::left`] of this revision. goatctl reports them.
     #[serde(default)]
     left: Vec<PathBuf>,
@@ -496,6 +497,7 @@ impl List {
     /// Lets goatctl name what the undoing of a merge has set aside.
     pub(super) fn record_kept(&mut self, outcome: &Outcome) {
         self.kept.extend(outcome.kept.clone());
+        self.kept_by_undoing.extend(outcome.kept.clone());
     }
 
     /// Returns the list after a merge of the seed.
@@ -513,7 +515,7 @@ impl List {
             Self { revision: seed.revision.clone(), open: None, is_first_fill: seed.is_first_fill, ..self.clone() };
         next.was_offered_files |= seed.has_files;
         if self.revision != seed.revision {
-            next.kept.clear();
+            next.kept = std::mem::take(&mut next.kept_by_undoing);
             next.left.clear();
         }
         next.left.extend(outcome.left.clone());

@@ -253,3 +253,13 @@ fn a_file_that_the_project_has_taken_from_the_program_is_set_aside_once() {
     let list = merged(list, "a=1 db=edited", "a=1 db=rows");
     assert_eq!(text(&plan(&list, &seed("a=1 db=again"), &found("a=1 db=edited"))), "db=again:644");
 }
+
+#[test]
+fn the_revision_after_an_undoing_names_what_that_has_set_aside() {
+    let mut undone = filled("code=1");
+    undone.record_kept(&Outcome { kept: [("users".into(), "kept/users".into())].into(), ..Outcome::default() });
+    let kept = |list: &List| serde_json::to_value(list).expect("JSON")["kept"].to_string();
+    let repeated = undone.after(&seed("code=2 users=none"), &Outcome::default());
+    assert_eq!(kept(&repeated), r#"{"users":"kept/users"}"#);
+    assert_eq!(kept(&repeated.after(&seed("code=3 users=none"), &Outcome::default())), "{}");
+}
