@@ -314,6 +314,7 @@ def test_a_volume_whose_directory_was_deleted_is_missing(cluster: Cluster, direc
     cluster.goatctl("service", "scale", "db", 0)
     shutil.rmtree(cluster.files("data").parent)
     expect(cluster.goatctl("volume", "ls"), "missing")
+    expect(cluster.refusal("volume", "move", "data", "--to", home), f"should be on {home}, but has been deleted there")
     expect(cluster.refusal("volume", "rm", "data", "--node", source), f"may be the last one of data, since {home} no longer has it")
     (directory / "db").write_text("imported")
     expect(cluster.refusal("volume", "import", "data", directory, "--force"), "was deleted on the target", "docker volume rm data")

@@ -16,6 +16,7 @@ use crate::cmd::apply::sent_files;
 use crate::cmd::changed_mounts::is_lasting;
 use crate::cmd::restore::current_services;
 use crate::cmd::service::wait_for_convergence;
+use crate::cmd::volume_sizes;
 use crate::command_context::CommandContext;
 use crate::exit::{Exit, Failure, print_stderr};
 use crate::output::{age, or_dash, rfc3339};
@@ -295,6 +296,8 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     }
     let volumes = context.client.list_volumes().await?;
     let left: Vec<String> = names.iter().filter(|name| !stays_on(name, &node, &volumes, &transfers)).cloned().collect();
+    let staying = |copy: &&Volume| !copy.is_spare && names.contains(&copy.name) && !left.contains(&copy.name);
+    check_are_there(&context.client, &Vec::from_iter(volumes.iter().filter(staying).cloned())).await?;
     if left.is_empty() {
         return crate::cmd::file::report(context, &names.join(", "), &format!("is on {node} already"));
     }
@@ -312,6 +315,14 @@ pub async fn move_volumes(context: &CommandContext, args: MoveArgs) -> Result<()
     let started =
         start_move(context, MoveVolumesRequest { volumes: left, node, force, all, ..Default::default() }).await?;
     finish(context, started, &wait).await
+}
+
+/// Fails for a copy that only the managers' record has.
+async fn check_are_there(client: &Client, copies: &[Volume]) -> Result<(), Failure> {
+    let sizes = volume_sizes::measure(client, copies).await;
+    let Some(Volume { name, node, .. }) = copies.iter().find(|copy| sizes.is_missing(copy)) else { return Ok(()) };
+    Err(Failure::failed(format!("the volume {name} should be on {node}, but has been deleted there"))
+        .with_hint(format!("`goatctl volume restore {name} --force` brings a backup back")))
 }
 
 /// Whether a node of the cluster has the only copy in use, and no transfer is taking the volume to another one.
