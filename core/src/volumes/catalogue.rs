@@ -309,10 +309,10 @@ impl Catalogue {
             ));
         }
         if let Some(larger) = self.larger_before(backup).filter(|_| id.is_empty()) {
-            let [own, earlier] = [backup, larger].map(|it| size(it.size_bytes.unwrap_or(0)));
             return Err(format!(
-                "the newest backup, {:.8}, has only {own}, and {:.8} has {earlier}; choose one with --backup",
-                backup.id, larger.id
+                "the newest backup, {:.8}, {}; choose one with --backup",
+                backup.id,
+                shrinkage(backup, larger)
             ));
         }
         match (backup.is_dump, wanted.is_dump) {
@@ -323,6 +323,15 @@ impl Catalogue {
                 backup.id
             )),
         }
+    }
+}
+
+/// Says why a backup is small next to the last good one. Dumps and files have no common measure.
+fn shrinkage(small: &StoredBackup, good: &StoredBackup) -> String {
+    let [own, earlier] = [small, good].map(|it| size(it.size_bytes.unwrap_or(0)));
+    match small.is_dump == good.is_dump {
+        true => format!("has only {own}, and {:.8} has {earlier}", good.id),
+        false => format!("follows one that is far smaller than {:.8}, so it may lack the same data", good.id),
     }
 }
 

@@ -24,7 +24,8 @@ pub fn transfer_detail(transfer: &Transfer) -> String {
     let progress = transfer.progress.clone().unwrap_or_default();
     let bytes = match (progress.done_bytes, progress.total_bytes) {
         (_, 0) if transfer.phase != "done" || progress.snapshot.is_empty() => String::new(),
-        (done, total) if done == total => format_bytes(done),
+        // The last pass of a move, or a repetition after a restart, copies only what is left.
+        (done, total) if done == total || transfer.phase == "done" => format_bytes(total),
         (done, total) => format!("{} of {}", format_bytes(done), format_bytes(total)),
     };
     let waits = if transfer.waits_for.is_empty() { String::new() } else { format!("waits for {}", transfer.waits_for) };

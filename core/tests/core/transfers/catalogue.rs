@@ -187,7 +187,7 @@ fn another_method_does_not_get_emptied_data_past_the_comparison() {
     );
     let mut backups = [[dump("2027-01-01T01", 100), dump("2027-01-01T02", 1)], files].concat();
     assert_eq!(kept(&backups, last(1)).len(), 4);
-    assert!(chosen(&backups, "", FIRST).is_err());
+    assert!(chosen(&backups, "", FIRST).is_err_and(|text| text.contains("follows one that is far smaller than")));
     backups.push(dump("2027-01-01T05", 100));
     assert_eq!(kept(&backups, last(1)), ["2027-01-01T05"]);
 }

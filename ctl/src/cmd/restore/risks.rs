@@ -59,7 +59,9 @@ pub(super) fn risks(plan: &RestorePlan, saved_volumes: &BTreeSet<String>, cluste
             |spec: &ServiceSpec, volume: &str| local_mounts(spec).any(|mount| may_be_named(mount, spec, volume));
         for volume in saved_volumes.difference(&cluster.kept_volumes) {
             if saved.is_some_and(|saved| mounts(saved, volume)) && now.is_none_or(|now| !mounts(&now.spec, volume)) {
-                found.push(format!("{name} would start with an empty volume {volume}, which was removed since"));
+                found.push(format!(
+                    "{name} would start with an empty volume {volume}, which this cluster does not have"
+                ));
             }
         }
         for (volume, warning) in &cluster.outdated_volumes {
@@ -243,7 +245,10 @@ mod tests {
         assert_eq!(risks_of(None, Some(&job)), "a runs to completion, and would run again");
         assert_eq!(risks_of(Some(&labelled), Some(&job)), "");
         assert_eq!(risks_of(Some(&anonymous), None), "a would lose the data in its anonymous volume at /db");
-        assert_eq!(risks_of(None, Some(&named)), "a would start with an empty volume data, which was removed since");
+        assert_eq!(
+            risks_of(None, Some(&named)),
+            "a would start with an empty volume data, which this cluster does not have"
+        );
         assert_eq!(risks_of(Some(&named), None), "", "a named volume outlives its service");
     }
 }
