@@ -8,6 +8,7 @@
 //! volume is deleted. Nothing is deleted without a leader's word.
 
 mod backup;
+mod children;
 mod commands;
 mod dump;
 mod entrypoint;

@@ -34,7 +34,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tokio::process::Command;
 use tokio::sync::{Notify, mpsc};
 use tracing::debug;
 
@@ -183,10 +182,10 @@ impl<'a> Restic<'a> {
 
     fn start(&self, arguments: &[&str], dir: &Path) -> Result<Process, Error> {
         // restic keeps all processors busy, and shares the agent's cgroup. The heartbeats must come first.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "nice", "restic"]);
+        let mut command = super::children::command("nice");
+        command.arg("restic");
         command.args((!self.uses_cache && arguments.first() == Some(&"--no-lock")).then_some("--no-cache"));
-        command.args(arguments).current_dir(dir).kill_on_drop(true);
+        command.args(arguments).current_dir(dir);
         for (key, _) in
             std::env::vars_os().filter(|(key, _)| key.to_str().is_some_and(|key| key.starts_with("RESTIC_")))
         {
@@ -194,8 +193,8 @@ impl<'a> Restic<'a> {
         }
         command.envs(self.environment.iter().filter_map(|pair| pair.split_once('='))).env("RESTIC_PROGRESS_FPS", "2");
         command.env("RESTIC_CACHE_DIR", self.machine.identity.root().join("restic"));
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let child = child.map_err(|error| {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let child = super::children::start(command).map_err(|error| {
             Error::permanent(format!("setpriv, of util-linux, cannot be started in {dir:?}: {error}"))
         })?;
         // A large prune must not make the kernel kill tasks instead.

@@ -10,14 +10,14 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::io::AsyncReadExt;
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio_util::io::ReaderStream;
 
 use super::error::Error;
-use super::file_search;
 use super::job::blocking;
 use super::mapped_files::MappedFiles;
 use super::output::ErrorOutput;
+use super::{children, file_search};
 use crate::runtime::{self, LogChunk, LogStream};
 
 const PART_BYTES: usize = 32 << 10;
@@ -25,12 +25,12 @@ const PART_BYTES: usize = 32 << 10;
 const END_BYTES: usize = 12 << 10;
 
 fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "tar", "--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
+    let mut command = children::command("tar");
+    command.args(["--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
     command.args(goat_tree_copy::LOCAL_ATTRIBUTES.map(|name| format!("--xattrs-exclude={name}")));
     command.args(action).current_dir(dir).env_remove("TAR_OPTIONS");
-    let child = command.stdin(input).stdout(output).stderr(Stdio::piped()).kill_on_drop(true).spawn();
-    child.map_err(|error| Error::permanent(format!("tar cannot be started in {dir:?}: {error}")))
+    command.stdin(input).stdout(output).stderr(Stdio::piped());
+    children::start(command).map_err(|error| Error::permanent(format!("tar cannot be started in {dir:?}: {error}")))
 }
 
 /// Starts to unpack standard input into a directory. tar writes nothing outside of it.
@@ -111,7 +111,11 @@ pub(super) async fn wait(mut child: Child) -> Result<String, Error> {
     while let bytes @ 1.. = stderr.read(&mut buffer).await? {
         errors.add(&buffer[..bytes]);
     }
-    if child.wait().await?.success() { Ok(errors.text()) } else { Err(Error::permanent(errors.text())) }
+    match (child.wait().await?, errors.text()) {
+        (status, text) if status.success() => Ok(text),
+        (status, text) if text.is_empty() => Err(Error::permanent(format!("tar has ended with {status}"))),
+        (_, text) => Err(Error::permanent(text)),
+    }
 }
 
 #[cfg(test)]
