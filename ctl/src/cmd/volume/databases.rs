@@ -39,6 +39,11 @@ pub fn warn_if_other(volume: &str, dump: &[String], load: &[String]) {
             "warning: the dump of {volume} is of the database {database}, which its load does not name, so the rows may arrive in \
              another one; add `-d {database}` to the load"
         ));
+    } else if let Some(database) = undumped_database(dump, load) {
+        print_stderr(&format!(
+            "warning: the load of {volume} is for the database {database}, which its dump does not name; unless the task sets \
+             PGDATABASE, pg_dump saves that of its user's name, so add `{database}` to the dump"
+        ));
     }
 }
 
@@ -61,12 +66,31 @@ fn missed_database<'a>(dump: &'a [String], load: &[String]) -> Option<&'a str> {
     (is_client && !is_chosen_elsewhere && !is_named).then_some(database)
 }
 
+/// Returns the database of a load whose dump names none, and has a user with another name.
+fn undumped_database<'a>(dump: &[String], load: &'a [String]) -> Option<&'a str> {
+    let arguments = arguments_of_dump(dump)?;
+    let user = value_of(arguments, ["-U", "--username"])?;
+    let is_attached = |word: &String| word.starts_with("-d");
+    let creates = load.iter().chain(dump).any(|word| word == "-C" || word == "--create");
+    let lacks_database = named_database(arguments).is_none() && !arguments.iter().any(is_attached);
+    value_of(load, ["-d", "--dbname"])
+        .filter(|name| lacks_database && !creates && *name != user && name.chars().all(is_name_part))
+}
+
+fn value_of<'a>(words: &'a [String], names: [&str; 2]) -> Option<&'a str> {
+    words.windows(2).find(|pair| names.contains(&pair[0].as_str())).map(|pair| pair[1].as_str())
+}
+
+fn arguments_of_dump(dump: &[String]) -> Option<&[String]> {
+    dump.split_first().filter(|(program, _)| program.ends_with("pg_dump")).map(|(_, arguments)| arguments)
+}
+
 /// Returns the database that a call of pg_dump names by a plain word.
 fn database_of(dump: &[String]) -> Option<&str> {
-    let (program, arguments) = dump.split_first()?;
-    if !program.ends_with("pg_dump") {
-        return None;
-    }
+    named_database(arguments_of_dump(dump)?).filter(|name| name.chars().all(is_name_part))
+}
+
+fn named_database(arguments: &[String]) -> Option<&str> {
     let mut words = arguments.iter().map(String::as_str);
     let mut database = None;
     while let Some(word) = words.next() {
@@ -80,7 +104,7 @@ fn database_of(dump: &[String]) -> Option<&str> {
             database = Some(word);
         }
     }
-    database.filter(|name| name.chars().all(is_name_part))
+    database
 }
 
 fn is_name_part(letter: char) -> bool {
@@ -90,6 +114,24 @@ fn is_name_part(letter: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn words(line: &str) -> Vec<String> {
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_dump_that_does_not_name_the_database_of_its_load_is_found() {
+        for (dump, load, expected) in [
+            ("pg_dump -U postgres -Ft", "pg_restore -U postgres -d app", Some("app")),
+            ("pg_dump -U app -Ft", "pg_restore -U app -d app", None),
+            ("pg_dump -U postgres -dapp", "pg_restore -d app", None),
+            ("pg_dump -U postgres postgres://db/app", "pg_restore -d app", None),
+            ("pg_dump -U app", "pg_restore -d postgres --create", None),
+            ("pg_dumpall -U postgres", "psql -d app", None),
+        ] {
+            assert_eq!(undumped_database(&words(dump), &words(load)), expected, "{dump}; {load}");
+        }
+    }
 
     #[test]
     fn a_load_that_does_not_name_the_database_of_its_dump_is_found() {
@@ -110,7 +152,6 @@ mod tests {
             ("pg_dump -U app", "psql", None),
             ("pg_dumpall -U postgres", "psql", None),
         ] {
-            let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
             assert_eq!(missed_database(&words(dump), &words(load)), expected, "{dump}; {load}");
         }
     }
