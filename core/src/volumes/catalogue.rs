@@ -55,7 +55,7 @@ pub struct Wanted<'a> {
 }
 
 impl StoredBackup {
-    /// Whether this is a dump by hand that may be of another database. Those of a schedule expire after its command has changed.
+    /// Whether this is a dump by hand that may be of another database. Those of a schedule expire, except the last.
     fn differs_in_command(&self, other: &Self) -> bool {
         self.is_extra && self.command_checksum.zip(other.command_checksum).is_some_and(|(own, other)| own != other)
     }
@@ -130,17 +130,28 @@ impl Catalogue {
     }
 
     /// Returns the backups that the retention deletes after a new one, with the rules of `restic forget`. They are all of its life and
-    /// its cluster.
+    /// its cluster, and none is from before that cluster has saved another life.
     pub fn expired(&self, new: &StoredBackup, retention: Retention) -> Vec<&StoredBackup> {
         // A small backup displaces none.
         if retention == Retention::default() || self.larger_before(new).is_some() {
             return Vec::new();
         }
-        let own = || self.0.iter().rev().filter(|other| other.is_in_series_of(new) && other.cluster == new.cluster);
+        // A load may have put an earlier life only next to the present data, as into a second database.
+        let of_cluster = || self.0.iter().rev().filter(|other| other.cluster == new.cluster);
+        let since_return = || of_cluster().take_while(|other| other.life == new.life);
+        let own = || since_return().filter(|other| other.is_in_series_of(new));
         // Dumps cannot be compared with files, so the last good one of the other kind goes only on a user's word.
         let other_kind = own()
             .find(|other| other.is_dump != new.is_dump && self.larger_before(other).is_none())
             .filter(|_| !new.is_confirmed);
+        // The same holds for the last good dump of each other command, since the new one may save only a part of the data.
+        let mut commands = BTreeSet::from_iter(new.command_checksum);
+        let is_measure =
+            |other: &&StoredBackup| !new.is_confirmed && !other.is_doubtful && self.larger_before(other).is_none();
+        let is_of_further_command =
+            |other: &&StoredBackup| other.command_checksum.is_some_and(|sum| commands.insert(sum));
+        let of_other_commands = own().filter(|_| new.is_dump).filter(is_measure).filter(is_of_further_command);
+        let spared = Vec::from_iter(of_other_commands.chain(other_kind));
         let mut rules = RETAINED_SETS.map(|contains| (contains, Rule::all(retention)));
         let mut expired = Vec::new();
         // Small backups stay as long as an older good one does.
@@ -160,7 +171,7 @@ impl Catalogue {
             }
         }
         expired.extend(newer_small);
-        expired.retain(|backup| Some(*backup) != other_kind);
+        expired.retain(|backup| !spared.contains(backup));
         while let Some(needed) = self.missing_link(&expired) {
             expired.retain(|backup| backup.id != needed.id);
         }

@@ -216,6 +216,16 @@ def test_files_for_a_volume_with_a_node_in_its_name_go_to_that_node(cluster: Clu
     expect(cluster.attempt("volume", "import", "data-w4", directory, *NOW).stderr, "data-w4 has another node than")
 
 
+def test_a_schedule_that_returns_names_the_method_of_a_backup_by_hand(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", "echo rows >/data/db", "--mount", "data:/data")
+    store, yearly = directory / "store", ["--schedule", "0 3 1 1 *"]
+    cluster.goatctl(*backup(store, *DUMP, *yearly, "--time-zone", "Europe/Berlin"))
+    expect(cluster.attempt(*backup(store, "--schedule", "")).stderr, "--time-zone Europe/Berlin again")
+    by_hand = cluster.attempt(*backup(store, "--dump", "echo part")).stderr
+    expect(by_hand, "is now the stored one", "the earlier one was --dump 'cat /data/db' --load ")
+    expect(cluster.attempt(*backup(store, *yearly)).stderr, "the schedule takes the stored method, --dump 'echo part'")
+
+
 def test_a_schedule_for_another_store_does_not_make_emptied_data_good(cluster: Cluster, project: Project, directory: Path) -> None:
     never = ["--schedule", "0 3 29 2 *"]
     deploy(project, service("data:/data"), "many-rows")

@@ -216,7 +216,7 @@ pub(super) fn record_success(
             row.dump_mounts = mounts_of(apply.state, volume, service);
         }
     }
-    if is_other && before.last_of_saved_life().is_some_and(|last| !last.has_other_command) && before.life == life {
+    if is_other && before.last.as_ref().is_some_and(|last| !last.has_other_command) && before.life == life {
         // It may have only a part of the data, so it stands for no earlier backup or copy.
         row.saved_copy = before.saved_copy.map(|saved| SavedCopy { at_ms: apply.now_ms, ..saved });
     } else {

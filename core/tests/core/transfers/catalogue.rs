@@ -65,6 +65,16 @@ fn a_backup_displaces_none_of_another_life_or_cluster() {
 }
 
 #[test]
+fn a_life_that_returns_displaces_none_of_its_backups_from_before_another_one() {
+    let between = StoredBackup { life: SECOND, ..backup("2027-01-01T02", 100) };
+    let [before, returned, newest] = ["2027-01-01T01", "2027-01-01T03", "2027-01-01T04"].map(|time| backup(time, 100));
+    assert_eq!(
+        kept(&[before, between, returned, newest], last(1)),
+        ["2027-01-01T01", "2027-01-01T02", "2027-01-01T04"]
+    );
+}
+
+#[test]
 fn small_backups_displace_none_and_are_restored_only_by_their_id() {
     let mut backups = vec![backup("2027-01-01T01", 100), backup("2027-01-01T02", 24), backup("2027-01-01T03", 24)];
     assert_eq!(kept(&backups, last(1)).len(), 3);
@@ -244,15 +254,22 @@ fn a_dump_by_hand_displaces_none_of_another_command() {
 }
 
 #[test]
-fn a_schedule_displaces_its_own_dumps_of_another_command_but_none_by_hand() {
+fn the_last_scheduled_dump_of_another_command_stays_until_it_is_confirmed_and_each_one_by_hand() {
     let dump = |time, sum, is_extra| StoredBackup {
         is_dump: true,
         is_extra,
         command_checksum: Some(sum),
         ..backup(time, 100)
     };
-    let backups = [dump("2027-01-01T01", 1, true), dump("2027-01-01T02", 2, false), dump("2027-01-01T03", 3, false)];
-    assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T03"]);
+    let mut backups = vec![
+        dump("2027-01-01T01", 1, true),
+        dump("2027-01-01T02", 2, false),
+        dump("2027-01-01T03", 2, false),
+        dump("2027-01-01T04", 3, false),
+    ];
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T03", "2027-01-01T04"]);
+    backups[3].is_confirmed = true;
+    assert_eq!(kept(&backups, last(1)), ["2027-01-01T01", "2027-01-01T04"]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{BackUpVolumeRequest, Backup, BackupSettings, BackupStore, SetBackupsRequest, VolumeBackups};
 use serde_json::json;
 
-use super::{life_text, named, parts, scripts, stores, transfer};
+use super::{life_text, named, parts, scripts, stored_options, stores, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::file::report;
@@ -81,6 +81,8 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     if known.method.is_empty() && args.schedule.is_none() {
         named(client.list_volumes().await?, &name, None)?;
     }
+    let earlier = known.clone();
+    let has_method = args.dump.is_some() || args.stop || args.pause;
     let has_new_dump = args.dump.as_ref().is_some_and(|command| command.0 != known.dump_command);
     args.load.iter().for_each(|command| warn_about_load(&name, &command.0));
     let (method, dump_command, dump_service) = match args.dump {
@@ -99,16 +101,8 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     }
     let known_load = if method == DUMP_METHOD { known.load_command } else { Vec::new() };
     let store = store_of(args.store, known.store.clone(), &name)?;
-    // The retention of one store must not delete the backups in another.
     let is_same = known.store.is_some_and(|known| place_of(&known.repository) == place_of(&store.repository));
-    let kept = |period: &str, count: u32| {
-        if !is_same && count > 0 {
-            print_stderr(&format!(
-                "note: --keep-{period} {count} does not apply to another store, unless you repeat it"
-            ));
-        }
-        if is_same { count } else { 0 }
-    };
+    let kept = |period: &str, count: u32| stored_options::count_in_store(period, count, is_same);
     let settings = BackupSettings {
         method,
         dump_command,
@@ -129,6 +123,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     }
     super::databases::warn_if_other(&name, &settings.dump_command, &settings.load_command);
     if args.schedule.is_some() {
+        stored_options::describe_schedule(&earlier, &settings, has_method);
         return schedule(context, &name, settings).await;
     }
     let request = BackUpVolumeRequest {
@@ -140,7 +135,7 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
     };
     let started = client.unary(request, TransfersClient::back_up_volume).await?;
     transfer::finish(context, started, &args.wait).await.map_err(|it| with_needed_options(it, is_same))?;
-    if args.wait.wait.detach { Ok(()) } else { warn_about_unstored(client, &name, &settings).await }
+    if args.wait.wait.detach { Ok(()) } else { warn_about_stored(client, &name, &earlier, &settings).await }
 }
 
 /// The commands in a node's error rely on stored options, which a failed backup does not leave.
@@ -289,9 +284,16 @@ pub fn warn_about_dump(name: &str, command: &[String]) {
     }
 }
 
-/// Says so if the options of a backup by hand have not become the stored ones, as next to a schedule or with an older manager.
-async fn warn_about_unstored(client: &Client, name: &str, used: &BackupSettings) -> Result<(), Failure> {
+/// Says so if the method of a backup by hand has replaced the `earlier` one, or if its options have not become the stored ones, as next
+/// to a schedule or with an older manager.
+async fn warn_about_stored(
+    client: &Client,
+    name: &str,
+    earlier: &BackupSettings,
+    used: &BackupSettings,
+) -> Result<(), Failure> {
     let stored = stored_settings(client, name).await?;
+    stored_options::warn_of_other_method(name, earlier, used, &stored);
     if let (Some(regular), Some(own)) = (&stored.store, &used.store)
         && place_of(&regular.repository) != place_of(&own.repository)
     {
