@@ -4,7 +4,9 @@ use goat_proto::v1::{RemoveServiceRequest, ServiceReply};
 use serde_json::json;
 
 use super::ending_tasks::warn_about_removals;
+use super::restore::current_services;
 use super::service::name_or_reference;
+use super::volume::transfer;
 use crate::cli::WaitFlags;
 use crate::client::{Control, new_request_id};
 use crate::command_context::CommandContext;
@@ -15,6 +17,10 @@ use crate::wait::{RemovalWait, WaitOutcome, wait};
 /// failure and reports all failures at the end.
 pub async fn rm(context: &CommandContext, references: Vec<String>, flags: &WaitFlags) -> Result<(), Failure> {
     warn_about_removals(&context.client, &references).await;
+    let services = current_services(context).await.unwrap_or_default();
+    let named =
+        services.iter().filter(|it| references.contains(&it.spec.name) || references.contains(&it.id.to_string()));
+    transfer::warn_before_removals(context, &Vec::from_iter(named.map(|it| &it.spec.name))).await;
     let (mut failures, mut accepted) = (Vec::new(), Vec::new());
     for reference in references {
         match ask_to_remove(context, &reference, flags).await {

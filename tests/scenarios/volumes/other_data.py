@@ -133,14 +133,17 @@ def test_a_step_that_runs_during_a_restore_is_named_by_both_commands(cluster: Cl
     expect((directory / "restore.log").read_text(), "shop-web-pre-start-1 has completed during the load")
 
 
-def test_a_rename_names_the_load_that_it_breaks_off(cluster: Cluster, project: Project, directory: Path) -> None:
+@pytest.mark.parametrize("is_renamed", [True, False], ids=["rename", "stack rm"])
+def test_a_removal_names_the_load_that_it_breaks_off(cluster: Cluster, project: Project, directory: Path, is_renamed: bool) -> None:
     deploy(project, service("data:/data"), "rows")
     cluster.goatctl(*backup(directory / "store", "--dump", "cat /data/db", "--load", "sh -c 'touch /data/waits; sleep 600'"))
     cluster.goatctl("volume", "restore", "data", "--force", "--detach")
     wait_until("the load has begun", (cluster.files("data") / "waits").exists)
     project.write({"postgres": service("data:/data")}, volumes=VOLUMES)
-    expect(project.apply("--prune"), "the load of data has not ended, and the removal of shop-db can break it off")
+    said = project.apply("--prune") if is_renamed else cluster.attempt("stack", "rm", "shop").stderr
+    expect(said, "the load of data has not ended, and the removal of shop-db can break it off")
     wait_until("the load has failed", lambda: cluster.read("volume", "transfers")[-1]["phase"] == "failed")
+    expect(project.apply(), "data does not have the data of its backups")
 
 
 @pytest.mark.parametrize(("method", "at_risk"), [(DUMP, "shop-web"), (["--pause"], "shop-db, shop-web")], ids=["dump", "files"])

@@ -39,6 +39,12 @@ impl BackupChanges {
             Err(failure) if stack.backups.is_empty() && failure.is_unsupported() => Vec::new(),
             rows => rows?.volumes,
         };
+        for row in rows.iter().filter(|row| row.awaits_restore && mounting(stack, &row.volume).next().is_some()) {
+            print_stderr(&format!(
+                "warning: {} does not have the data of its backups, as after a failed load; `goatctl status` names both ways on",
+                row.volume
+            ));
+        }
         // After a change of the store, only the life shows that the earlier one has backups.
         let has_backup = |row: &&v1::VolumeBackups| !row.last_snapshot.is_empty() || !row.life.is_empty();
         let saved = rows.iter().filter(has_backup).map(|row| row.volume.clone()).collect();
