@@ -84,6 +84,20 @@ def test_a_dump_is_whole_although_restic_reads_it_long_after_its_command_has_end
     assert len(restic(directory / "store", "dump", "latest", "dump")) == int(ended.read_text()) * 4_096
 
 
+def test_a_restore_names_the_lost_node_that_has_returned_during_it(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "saved")
+    home = cluster.node_of("data")
+    hook.write_text(f'case " $* " in *" restore "*) touch {directory}/waits; until [ -e {directory}/go ]; do sleep 0.1; done;; esac')
+    cluster.testcluster("kill", home, "--with-tasks")
+    wait_until("status names the way back", lambda: "`goatctl volume restore data --force`" in cluster.goatctl("status"))
+    with cluster.in_background("volume", "restore", "data", "--force", "--monitor", "0", log=directory / "log") as client:
+        wait_until("the download has begun", (directory / "waits").exists)
+        cluster.repair()
+        (directory / "go").touch()
+        assert client.wait(TIMEOUT_SECONDS) == 0
+    expect((directory / "log").read_text(), f"copy of data on {home} may be newer", "has returned during the restore")
+
+
 def test_a_write_to_a_mapped_page_is_in_the_backup_after_a_pause(cluster: Cluster, directory: Path) -> None:
     if run("stat", "--file-system", "--format=%T", cluster.root).strip() == "tmpfs":
         pytest.skip("requires a temporary directory on a disk")

@@ -73,16 +73,16 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         && new_name.is_none()
         && let Some(lost) = volumes.iter().find(|it| it.name == name && is_lost(it))
     {
-        // The record is the only thing that waits for the machine, so it stays unless there is a dump to load.
-        let listings = stores::read(&context.client, &name, None, store.clone()).await?;
-        let dump = check_dump(&listings.backups(), &row, lost, &snapshot)?;
-        check_last_is_listed(&listings.backups(), &row, &store, &snapshot)?;
-        parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), &name);
-        check_empty_start(lost, &volumes, force)?;
-        check_has_no_transfer(&context.client, &name).await?;
-        check_has_no_unrecorded_copy(&context.client, &name, &volumes).await?;
-        check_wants_task(context, lost, service.as_deref().unwrap_or(&known.dump_service)).await?;
-        check_nodes_have_dump(context, lost, &listings, &dump).await?;
+        let loading = service.as_deref().unwrap_or(&known.dump_service);
+        check_before_empty_start(
+            context,
+            lost,
+            &volumes,
+            &row,
+            Dump { store: &store, id: &snapshot, service: loading },
+            force,
+        )
+        .await?;
         start_empty(context, lost, &removed_spares(&volumes, &name), &wait).await?;
     }
     let request = RestoreVolumeRequest {
@@ -97,14 +97,46 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         volume: name.clone(),
     };
     let ways_to_a_task = missing_task::hint(target_of(&request), &volumes);
-    let is_load = !request.load_command.is_empty();
+    let (is_load, target) = (!request.load_command.is_empty(), target_of(&request).clone());
     let started = start(context, request, &volumes).await.map_err(|failure| {
         if is_load && failure.message.contains(NO_VOLUME) { failure.with_hint(DEPLOY_FIRST_HINT) } else { failure }
     })?;
     transfer::finish(context, started, &wait).await.map_err(|failure| match failure.message.contains(NO_TASK) {
         true => failure.with_hint(ways_to_a_task),
         false => with_hint_about_place(failure, &saved_in, has_target, has_new_name),
-    })
+    })?;
+    set_aside::warn_of_return(&context.client, &volumes, &target).await;
+    Ok(())
+}
+
+/// The dump that a user has asked for.
+struct Dump<'a> {
+    store: &'a BackupStore,
+    /// Empty for the newest one.
+    id: &'a str,
+    /// The service that loads it; empty for any.
+    service: &'a str,
+}
+
+/// The record of a lost volume is the only thing that waits for its machine, so it stays unless there is a dump to load.
+async fn check_before_empty_start(
+    context: &CommandContext,
+    lost: &Volume,
+    volumes: &[Volume],
+    row: &VolumeBackups,
+    dump: Dump<'_>,
+    force: bool,
+) -> Result<(), Failure> {
+    let name = &lost.name;
+    let listings = stores::read(&context.client, name, None, dump.store.clone()).await?;
+    let chosen = check_dump(&listings.backups(), row, lost, dump.id)?;
+    check_last_is_listed(&listings.backups(), row, dump.store, dump.id)?;
+    parts::warn_about_dump(current_services(context).await?.iter().map(|it| &it.spec), name);
+    check_empty_start(lost, volumes, force)?;
+    check_has_no_transfer(&context.client, name).await?;
+    check_has_no_unrecorded_copy(&context.client, name, volumes).await?;
+    check_wants_task(context, lost, dump.service).await?;
+    check_nodes_have_dump(context, lost, &listings, &chosen).await
 }
 
 /// Explains a failure that comes from the node on which the restore has run.

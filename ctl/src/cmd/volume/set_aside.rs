@@ -22,6 +22,20 @@ pub(super) fn confirm_replacement(volumes: &[Volume], names: &[String], to: &str
     Ok(())
 }
 
+/// Names the copy of a node that was lost `before` a restore, and has returned during it. Tasks may have written there meanwhile.
+pub(super) async fn warn_of_return(client: &Client, before: &[Volume], name: &str) {
+    let Some(lost) = before.iter().find(|copy| copy.name == name && !copy.is_spare && copy.node_state != "ready")
+    else {
+        return;
+    };
+    // The restore has its result, so a failed read must not end the command.
+    let mut copies = client.list_volumes().await.unwrap_or_default();
+    copies.retain(|copy| copy.node_id == lost.node_id);
+    for warning in newer_copy_warnings(&copies, name) {
+        print_stderr(&format!("{warning}; that node has returned during the restore"));
+    }
+}
+
 /// Names the earlier copies that may have more of a lost volume's data than the backup which takes its place.
 pub(super) fn newer_copy_warnings(volumes: &[Volume], name: &str) -> Vec<String> {
     let may_be_newer = |copy: &&Volume| {
