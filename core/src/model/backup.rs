@@ -289,10 +289,13 @@ pub const fn is_still_smaller(size_bytes: u64, good_bytes: u64) -> bool {
 
 /// Returns the warning about a backup that is far smaller than the last good one.
 pub fn shrunk_text(volume: &str, size_bytes: u64, earlier_bytes: u64) -> String {
+    // Dumps and files have no common measure, so one that follows a small one of the other kind can have any size.
+    let finding = match is_still_smaller(size_bytes, earlier_bytes) {
+        true => format!("has {}, and an earlier one {}", size(size_bytes), size(earlier_bytes)),
+        false => "follows one that is far smaller than an earlier one, so it may lack the same data".to_owned(),
+    };
     format!(
-        "the last backup of {volume} has {}, and an earlier one {}; all are kept; if the data is right, run `goatctl volume backup \
-         {volume} --confirm`; if it is not, `goatctl volume backups {volume}` lists the backups for a restore",
-        size(size_bytes),
-        size(earlier_bytes)
+        "the last backup of {volume} {finding}; all are kept; if the data is right, run `goatctl volume backup {volume} --confirm`; \
+         if it is not, `goatctl volume backups {volume}` lists the backups for a restore"
     )
 }

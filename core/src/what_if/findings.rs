@@ -172,6 +172,9 @@ impl Search<'_> {
         let backups = self.state.backups_of(name).filter(|row| !self.state.awaits_restore(row));
         let backup_at_ms = backups.and_then(|row| Some(row.last_of_saved_life()?.at_ms));
         let backup = match backup_at_ms {
+            None if self.state.backups_of(name).is_some_and(|row| row.last.is_some()) => {
+                "its last backup is of other data".into()
+            }
             None => "it has no backup".into(),
             Some(at_ms) => format!("its last backup is {} old", rough_duration(self.now_ms.saturating_sub(at_ms))),
         };

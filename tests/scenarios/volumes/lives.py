@@ -398,7 +398,7 @@ def test_a_volume_that_has_got_the_backup_of_another_one_is_saved(cluster: Clust
     expect(cluster.refusal("volume", "restore", "data", "--force"), "--backup ID")
     expect(cluster.goatctl("volume", "backups"), "the last backup is of the data that a restore has replaced")
     home = cluster.node_of("data")
-    expect(cluster.attempt("what-if", home).stdout, f"the volume data is only on {home}; it has no backup")
+    expect(cluster.attempt("what-if", home).stdout, f"the volume data is only on {home}; its last backup is of other data")
     back_up(cluster)
     assert "has replaced" not in cluster.goatctl("volume", "backups")
     cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")

@@ -1,7 +1,7 @@
 //! The retention of backups, and the choice of one for a restore.
 
 use goat_core::model::LifeId;
-use goat_core::model::backup::Retention;
+use goat_core::model::backup::{Retention, shrunk_text};
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 
 const FIRST: LifeId = LifeId::from_bits(1);
@@ -84,6 +84,12 @@ fn small_backups_displace_none_and_are_restored_only_by_their_id() {
     assert_eq!(kept(&backups, last(2)).len(), 4, "small ones take no place, and go with the good one before them");
     backups.push(backup("2027-01-01T05", 24));
     assert_eq!(kept(&backups, last(2)), ["2027-01-01T04", "2027-01-01T05"]);
+}
+
+#[test]
+fn the_warning_about_a_small_backup_has_only_sizes_that_explain_it() {
+    assert!(shrunk_text("data", 10, 100).contains("has 10 B, and an earlier one 100 B"));
+    assert!(shrunk_text("data", 500, 100).contains("follows one that is far smaller"));
 }
 
 #[test]
