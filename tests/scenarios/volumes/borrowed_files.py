@@ -122,3 +122,19 @@ def test_apply_names_a_server_that_has_ended(project: Project) -> None:
     (project.cluster.files("app__copy.src") / "end").touch()
     wait_until("the server has ended", lambda: not project.cluster.running("app-web"))
     expect(project.apply(), "app-web has ended", "`goatctl service restart app-web`")
+
+
+@pytest.mark.parametrize(("journal", "expected"), [("commits", "code rows rows-wal"), ("", "code rows-wal")])
+def test_a_rollback_does_not_part_a_database_from_its_journal(project: Project, journal: str, expected: str) -> None:
+    project.define(web=service("./src:/src"))
+    project.write("src/code", "1")
+    project.apply()
+    project.write("src/rows", "")
+    project.apply()
+    files = project.cluster.files("app__copy.src")
+    (files / "rows").write_bytes(b"SQLite format 3\0")
+    (files / "rows-wal").write_text(journal)
+    project.change("rollback", "web")
+    assert project.inside("web", "ls /src").split() == expected.split()
+    project.apply()
+    assert (files / "rows").read_bytes() == (b"SQLite format 3\0" if journal else b"")

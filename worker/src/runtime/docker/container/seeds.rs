@@ -18,6 +18,7 @@
 mod acl;
 mod directory;
 mod inodes;
+mod journals;
 mod list;
 mod merge;
 mod space;
@@ -160,9 +161,14 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             let fetch = fetch_command(&task, &path);
             let path = shell_path(&path);
             let more = if conflicts.len() > 1 { format!(", like {} more", conflicts.len() - 1) } else { String::new() };
+            let journal = if journals::has_name_of_database(first) {
+                "; the last commits of a database can be in its `-wal` or `-journal` file, so do the same with that"
+            } else {
+                ""
+            };
             return Err(target.failed(format_args!(
                 "{} has changed in the project and in the task{more}; save the task's version with \
-                 `{fetch}`, and delete it there with `goatctl exec {task} -- rm -r {path}`; then {retry}",
+                 `{fetch}`, and delete it there with `goatctl exec {task} -- rm -r {path}`{journal}; then {retry}",
                 first.display()
             )));
         }

@@ -350,6 +350,8 @@ pub(super) fn parse(bytes: &[u8], root: &Path, is_whole: bool) -> Tree {
         for entry in tar::Archive::new(bytes).entries()? {
             let mut entry = entry?;
             let path: PathBuf = root.components().chain(entry.path()?.components().skip(1)).collect();
+            // The crate cannot read an extended name with a line break, and takes the shorter one of the header instead.
+            tree.is_complete &= entry.pax_extensions()?.into_iter().flatten().all(|record| record.is_ok());
             let from = entry.header();
             let is_plain = matches!(from.entry_type(), EntryType::Regular | EntryType::Directory | EntryType::Symlink);
             let mut header = archive::header(from.entry_type(), (from.uid()?, from.gid()?), 0);
@@ -388,6 +390,22 @@ pub(super) async fn download(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tree_with_a_name_that_was_cut_is_incomplete() {
+        for (name, is_complete) in [("d/äx", true), ("d/ä\nx", false)] {
+            let mut builder = tar::Builder::new(Vec::new());
+            builder.append_pax_extensions([("path", name.as_bytes())]).expect("appended");
+            let mut header = archive::header(EntryType::Regular, (0, 0), 0o644);
+            header.set_size(0);
+            builder.append_data(&mut header, name.replace('ä', ""), io::empty()).expect("appended");
+            assert_eq!(
+                parse(&builder.into_inner().expect("finished"), Path::new("d"), true).is_complete,
+                is_complete,
+                "{name:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_deletion_stays_in_the_volume_and_spares_a_used_directory() {

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::list::{Access, Intent, List, Node, Nodes, OpenMerge, Outcome, Prepared, Seed, nodes_of};
 use super::merge::{Found, Merge, Plan};
-use super::{inodes, space};
+use super::{inodes, journals, space};
 use crate::runtime::Error;
 use crate::runtime::docker::container::volume_access::{self, HEADER_BYTES, VolumeAccess};
 use crate::task::archive::{self, Entry};
@@ -458,8 +458,22 @@ impl<'a> Directory<'a> {
             .is_none_or(|tree| tree.is_complete && tree.entries.iter().all(|entry| entry.header.entry_type().is_dir())))
     }
 
-    /// Reads paths, whose parents must be among them. Of a directory, the contents are read only if its value is `true`.
+    /// Like [`Self::read_paths`]. A database whose journal has data counts as incomplete, so that it stays where it is.
     async fn find(&self, paths: BTreeMap<PathBuf, bool>) -> Result<Found, Error> {
+        let mut found = self.read_paths(paths.clone()).await?;
+        for file in paths.keys().filter_map(|path| found.entries.get(path)) {
+            for journal in journals::paths_of(file) {
+                let tree = self.access.read(&journal, HEADER_BYTES).await?;
+                if tree.is_some_and(|tree| !tree.is_complete || tree.entries.iter().any(|it| !it.data.is_empty())) {
+                    found.incomplete.insert(file.path.clone());
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads paths, whose parents must be among them. Of a directory, the contents are read only if its value is `true`.
+    async fn read_paths(&self, paths: BTreeMap<PathBuf, bool>) -> Result<Found, Error> {
         let mut found = Found::default();
         let by_path = |entry: Entry| (entry.path.clone(), entry);
         if paths.len() > MAX_SINGLE_READS

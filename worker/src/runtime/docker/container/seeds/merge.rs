@@ -7,6 +7,7 @@
 //! | new, or other content or type | missing, or as it was sent | it is written |
 //! | new, or other content or type | changed by the program | a conflict: the program's version is set aside, then it is written |
 //! | new, or other content or type | open for writing, and changed or only borrowed | none: the next merge tries again |
+//! | other content, or taken back | a database whose [journal](super::journals) has data | none |
 //! | another type, or taken back | a running task has a mount there | none |
 //! | other content, or taken back | as it was sent, but there before that | it is set aside without a conflict, then written or deleted |
 //! | removed | any | none |
