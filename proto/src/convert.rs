@@ -32,7 +32,7 @@ pub use network::{INGRESS_MODE, address_entry, read_address_entry};
 pub use routes::{read_site, settings, site};
 pub use rows::{assigned_spec, assignment, image_text, node, revision, service, task};
 pub use spec::{DEFAULT_STOP_GRACE_MS, mode_name};
-pub use transfers::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
+pub use transfers::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD, UNREADABLE_BACKUP};
 pub use wire_enum::{ModeName, WireEnum};
 pub use worker::truncate;
 

@@ -14,6 +14,8 @@ use crate::v1;
 pub const STOP_METHOD: &str = "stop";
 pub const PAUSE_METHOD: &str = "pause";
 pub const DUMP_METHOD: &str = "dump";
+/// A part of the error of a restore that may have met damage in its store.
+pub const UNREADABLE_BACKUP: &str = "cannot be read from the store";
 
 convert_fields!(BackupStore = v1::BackupStore { same: repository, password_secret, credentials_secret; });
 

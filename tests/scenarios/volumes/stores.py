@@ -319,15 +319,18 @@ def test_restic_yields_to_the_agent(cluster: Cluster, directory: Path, hook: Pat
     assert int((directory / "niceness").read_text()) == min(os.nice(0) + 10, 19)
 
 
-def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster: Cluster, directory: Path) -> None:
+@pytest.mark.parametrize("is_rehearsed", [False, True], ids=["before a deletion", "after a failed restore"])
+def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster: Cluster, directory: Path, is_rehearsed: bool) -> None:
     store = directory / "store"
     rows = os.urandom(100_000).hex()
-    save(cluster, directory, "good", "--keep-last", 2)
+    save(cluster, directory, "good", "--keep-last", 9 if is_rehearsed else 2)
     save(cluster, directory, rows)
     pack = max((store / "data").glob("*/*"), key=lambda pack: pack.stat().st_size)
     with pack.open("r+b") as file:
         file.seek(1_000)
         file.write(b"damage")
+    if is_rehearsed:
+        expect(cluster.refusal("volume", "restore", "data", "--as", "check", "--to", other_than(cluster.node_of("data"))), "cannot be read")
     expect(cluster.refusal("volume", "backup", "data"), f"{pack.relative_to(store)} of the store is damaged", "rebuild-index")
     # No backup expires, so the store is not read again.
     expect(cluster.refusal("volume", "backup", "data", "--keep-last", 9), "of the store is damaged")

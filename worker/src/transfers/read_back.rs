@@ -8,8 +8,8 @@ use goat_proto::images::Hash;
 use serde::{Deserialize, Serialize};
 
 use super::job::{Error, Job, blocking};
-use super::restic::Restic;
 use super::restic::process::is_silent;
+use super::restic::{READ_BACK_BYTES, Restic};
 use crate::persistence::durable;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -77,6 +77,17 @@ pub(super) async fn check(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Erro
         job.warn(&unrecorded.text);
     }
     Err(error)
+}
+
+/// Like [`check`], after a restore that could not read the store. The damage may be outside of the part that is read.
+pub(super) async fn check_suspect(job: &Job<'_>, restic: &Restic<'_>) -> Result<(), Error> {
+    check(job, restic).await?;
+    job.warn(&format!(
+        "a restore has failed to read this store, and a check of up to {} MiB has found no damage; if the store is larger, run \
+         `restic -r STORE check --read-data`, since the new backup may refer to damaged data",
+        READ_BACK_BYTES >> 20
+    ));
+    Ok(())
 }
 
 /// Fails if the store has not kept what a prune has written: the index, and data of the backups that stay.

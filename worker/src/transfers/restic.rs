@@ -66,7 +66,7 @@ const MEASURED_BACKUPS: usize = 3;
 /// The same before a restore or a deletion, for backups that have a life. A restic before 0.17 cannot read the sizes of a later one.
 const MEASURED_FOR_DECISION: usize = 50;
 /// The part of a store that is read before old backups are deleted. restic chooses its files at random.
-const READ_BACK_BYTES: u64 = 512 << 20;
+pub(super) const READ_BACK_BYTES: u64 = 512 << 20;
 /// Parts of restic's errors about a store that does not exist. From 0.18 on, it repeats the request for a bucket until its time ends.
 const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "NoSuchBucket"];
 /// Parts of the errors of S3 about a bucket or an object that does not exist.

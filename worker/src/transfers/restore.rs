@@ -7,6 +7,7 @@ use goat_core::model::LifeId;
 use goat_core::model::transfer::TransferPhase;
 use goat_core::volumes::catalogue::{Catalogue, StoredBackup, Wanted};
 use goat_core::volumes::pg_restore::is_partial_load;
+use goat_proto::convert::UNREADABLE_BACKUP;
 use goat_proto::v1::{RestoreOrder, TransferOrder};
 use goat_tree_copy::Tree;
 
@@ -197,7 +198,7 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
             )
         } else {
             format!(
-                "the backup {:.8} cannot be read: {}; --backup ID restores another, and `restic check --read-data` finds damage",
+                "the backup {:.8} {UNREADABLE_BACKUP}: {}; --backup ID restores another, and `restic check --read-data` finds damage",
                 backup.id, error.text
             )
         },

@@ -52,6 +52,9 @@ pub(super) async fn run(
     }
     read_back::check_index(job, restic, &new.id).await?;
     read_back::check_known(job, restic, order.is_confirmed).await?;
+    if order.is_store_suspect {
+        read_back::check_suspect(job, restic).await?;
+    }
     let mut expired: Vec<&str> = catalogue.expired(&new, retention).iter().map(|backup| backup.id.as_str()).collect();
     if expired.is_empty() {
         return Ok(false);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use goat_core::codec::LIVES_FORMAT;
-use goat_core::model::backup::VolumeBackups;
+use goat_core::model::backup::{BackupSettings, BackupStore, VolumeBackups};
 use goat_core::model::transfer::{BackupReference, Transfer, TransferPhase, TransferWork};
 use goat_core::model::volume::may_be_named;
 use goat_core::model::{LifeId, Mode, Mount, NodeId, PullPolicy, ServiceSpec, TaskState, Volume, postgres};
@@ -16,7 +16,7 @@ use goat_core::volumes::transfers::{
     TransferReport, command_task, endangered_image_volumes, is_being_read, may_create, plan_report_at,
     tasks_of_unlisted_images, transfers_of,
 };
-use goat_proto::convert::WireEnum;
+use goat_proto::convert::{UNREADABLE_BACKUP, WireEnum};
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::{self, manager_message};
 use parking_lot::Mutex;
@@ -147,6 +147,39 @@ fn failed_transfers(known: Option<&VolumeBackups>) -> Vec<String> {
     known.iter().flat_map(|known| &known.incomplete).map(ToString::to_string).collect()
 }
 
+/// Whether a restore has failed to read a store since this time. A new backup would refer to the same damaged data.
+fn has_failed_to_read(state: &State, store: &BackupStore, since_ms: u64) -> bool {
+    state.transfers().any(|row| {
+        row.phase_since_ms >= since_ms
+            && row.work.store().is_some_and(|other| other.place() == store.place())
+            && row.error.as_ref().is_some_and(|error| error.contains(UNREADABLE_BACKUP))
+    })
+}
+
+fn backup_order(state: &State, row: &Transfer, settings: &BackupSettings, environment: Vec<String>) -> v1::BackupOrder {
+    let known = state.backups_in(&row.volumes[0], &settings.store);
+    let has_other_command = known.is_some_and(|known| known.settings.keeps_other_dump(&settings.method));
+    // In its last phase, the row of the volume's backups has this one already.
+    let earlier = row.earlier_backups.as_deref().or(known);
+    let last_backup_at_ms = earlier.and_then(|it| it.last.as_ref()).map_or(0, |last| last.at_ms);
+    v1::BackupOrder {
+        environment,
+        settings: Some(settings.clone().into()),
+        may_create: may_create(state, row, &settings.store),
+        has_known_backup: known.is_some_and(|known| known.last.is_some()),
+        is_confirmed: row.is_confirmed,
+        is_store_read: is_being_read(state, &settings.store.repository),
+        started_at_ms: row.started_at_ms,
+        is_extra: row.is_extra || has_other_command,
+        has_other_command,
+        failed_transfers: failed_transfers(known),
+        expected_lives: expected_lives(state, row),
+        known_until_ms: earlier.and_then(|it| it.saved_copy).map_or(0, |saved| saved.at_ms),
+        last_backup_at_ms,
+        is_store_suspect: has_failed_to_read(state, &settings.store, last_backup_at_ms),
+    }
+}
+
 fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
     let known = backups_in_store(state, backup);
     let last = known.and_then(VolumeBackups::last_in_any_store);
@@ -258,29 +291,9 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
             Work::Receive(v1::ReceiveOrder { sender_address, last_backups })
         }
         TransferWork::Backup(settings) => {
-            let known = state.backups_in(&row.volumes[0], &settings.store);
-            let may_create = may_create(&state, row, &settings.store);
-            let is_store_read = is_being_read(&state, &settings.store.repository);
-            let has_other_command = known.is_some_and(|known| known.settings.keeps_other_dump(&settings.method));
-            let settings = v1::BackupSettings::from(*settings.clone());
-            order.command.clone_from(&settings.dump_command);
-            // In its last phase, the row of the volume's backups has this one already.
-            let earlier = row.earlier_backups.as_deref().or(known);
-            Work::Backup(v1::BackupOrder {
-                environment,
-                settings: Some(settings),
-                may_create,
-                has_known_backup: known.is_some_and(|known| known.last.is_some()),
-                is_confirmed: row.is_confirmed,
-                is_store_read,
-                started_at_ms: row.started_at_ms,
-                is_extra: row.is_extra || has_other_command,
-                has_other_command,
-                failed_transfers: failed_transfers(known),
-                expected_lives: expected_lives(&state, row),
-                known_until_ms: earlier.and_then(|it| it.saved_copy).map_or(0, |saved| saved.at_ms),
-                last_backup_at_ms: earlier.and_then(|it| it.last.as_ref()).map_or(0, |last| last.at_ms),
-            })
+            let backup = backup_order(&state, row, settings, environment);
+            order.command = backup.settings.iter().flat_map(|it| it.dump_command.clone()).collect();
+            Work::Backup(backup)
         }
         TransferWork::Restore { backup, .. } | TransferWork::Load { backup, .. } => {
             order.overwrites = matches!(row.work, TransferWork::Restore { overwrites: true, .. });
