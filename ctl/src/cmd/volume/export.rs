@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use goat_core::model::volume::{anonymous_data, may_be_named};
@@ -72,7 +72,7 @@ pub async fn export(
         let staging = tempfile::TempDir::with_prefix_in(PARTIAL, parent).map_err(failed)?;
         let files = staging.path().join("files");
         unpack(archive.reopen().map_err(failed)?, &files)
-            .and_then(|()| publish(archive.as_file(), || std::fs::rename(&files, &to)))
+            .and_then(|()| publish(archive.as_file(), || move_directory(&files, &to)))
             .map_err(failed)?;
     }
     report(
@@ -80,6 +80,14 @@ pub async fn export(
         name,
         &format!("exported from {} to {} ({})", volume.node, destination.display(), format_bytes(bytes)),
     )
+}
+
+/// A directory gets another parent only if it is writable.
+fn move_directory(from: &Path, to: &Path) -> io::Result<()> {
+    let permissions = from.metadata()?.permissions();
+    std::fs::set_permissions(from, PermissionsExt::from_mode(permissions.mode() | 0o200))?;
+    std::fs::rename(from, to)?;
+    std::fs::set_permissions(to, permissions)
 }
 
 /// A complete export takes the place of an empty directory. A shell in that directory would stay in the deleted one.
