@@ -19,6 +19,8 @@ use super::{Observations, STALLED, Verdict};
 
 /// Time after the return of a machine or a daemon in which the end of its containers may be noticed.
 const NOTICE_MS: u64 = 5_000;
+/// The `--stop-grace` of the services. An instance that does not serve yet may take all of it.
+const STOP_GRACE_MS: u64 = 2_000;
 
 /// Checks all expectations.
 pub fn check(observations: &Observations, verdict: &mut Verdict) {
@@ -62,9 +64,15 @@ fn check_protection(observations: &Observations, period: &Protection, verdict: &
     for run in own().filter(|run| period.tasks.contains(&run.task) || span.contains(&run.from_ms)) {
         let Some(at_ms) = run.until_ms.filter(|until_ms| span.contains(until_ms)) else { continue };
         let is_surplus = own().filter(|other| other.is_alive_at(at_ms)).count() >= period.tasks.len();
+        // The end of a drain cancels a successor, and a fault can end its predecessor while it stops.
+        let is_predecessor = |other: &&TaskRun| other.slot == run.slot && other.from_ms < run.from_ms;
+        let was_cancelled = own()
+            .filter(is_predecessor)
+            .filter(|other| other.is_alive_at(run.from_ms) && other.is_alive_at(at_ms.saturating_sub(STOP_GRACE_MS)))
+            .any(|other| was_ended_by_fault(observations, other, other.until_ms.unwrap_or(at_ms)));
         let is_excused = match period.mobility {
             Mobility::Tied => false,
-            Mobility::Kept => is_surplus || was_disturbed(observations, &run.node, at_ms),
+            Mobility::Kept => is_surplus || was_cancelled || was_disturbed(observations, &run.node, at_ms),
             Mobility::Leased => observations.causes.iter().any(|cause| cause.affects((at_ms, at_ms), LEASE_MS)),
         };
         if !is_excused && !was_ended_by_fault(observations, run, at_ms) && !lacked_dependency(observations, run, at_ms)
@@ -152,6 +160,21 @@ mod tests {
         for mobility in [Mobility::Kept, Mobility::Leased] {
             assert_eq!(violations(period(mobility, None), &ended, None), 1);
             assert_eq!(violations(period(mobility, None), &ended, Some(CauseKind::Links)), 0);
+        }
+    }
+
+    #[test]
+    fn a_successor_may_end_only_if_its_predecessor_was_alive_when_its_stop_began() {
+        let tasks = vec!["t0".into()];
+        let period = Protection { service: "db", mobility: Mobility::Kept, tasks, from_ms: 1_000, until_ms: None };
+        let expectations = Expectations { protections: vec![period], ..Default::default() };
+        for (slot, until_ms, expected) in [(1, 21_000, 0), (1, 22_100, 1), (2, 21_000, 1)] {
+            let runs = [task_run(1, "w1", 0, Some(20_000)), task_run(slot, "w2", 18_000, Some(until_ms))];
+            assert_eq!(
+                violations(expectations.clone(), &runs, Some(CauseKind::DaemonAndContainers)),
+                expected,
+                "{slot} {until_ms}"
+            );
         }
     }
 
