@@ -162,6 +162,11 @@ fn a_mistyped_option_of_a_mount_gets_a_warning() {
 }
 
 #[test]
+fn a_bind_mount_without_a_source_does_not_send_the_project() {
+    assert!(errors("volumes: [{type: bind, target: /data}]").concat().contains("a bind mount needs a `source`"));
+}
+
+#[test]
 fn misplaced_settings_for_backups_get_a_warning() {
     for (volumes, expected) in [
         ("{data: {}, x-goat: {backup: false}}", "volumes.x-goat: has no effect here"),

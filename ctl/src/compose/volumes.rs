@@ -84,6 +84,9 @@ impl<'a> Volumes<'a> {
             mount.target = clean_path(Path::new(&mount.target)).display().to_string();
         }
         match kind.as_str() {
+            "bind" if follows_compose && field.is_mapping() && field.get("source").is_none() => {
+                return field.error("a bind mount needs a `source`; for the whole project, write `source: .`");
+            }
             "bind" => {
                 let path = field.get("source").as_ref().unwrap_or(field).resolve(&source);
                 if sends_paths && self.is_of_project(field, &source, &path) {
