@@ -322,6 +322,9 @@ pub(super) struct OpenMerge {
 struct Slot {
     service_id: String,
     revision: Revision,
+    /// The volume in which it has started; empty if that is not known.
+    #[serde(default)]
+    volume: String,
 }
 
 /// The owner and the mode that a borrower has given to a sent path.
@@ -398,7 +401,15 @@ impl List {
     }
 
     fn last_of_slot(&self, seed: &Seed) -> Option<&Revision> {
-        self.slots.get(&seed.slot).filter(|slot| slot.service_id == seed.service_id).map(|slot| &slot.revision)
+        self.slots.get(&seed.slot).filter(|slot| self.is_of_service(slot, seed)).map(|slot| &slot.revision)
+    }
+
+    /// Whether a record tells what the seed's service has had. It does not once another volume has merged its own files, as in a
+    /// copy to another stack that has come back.
+    fn is_of_service(&self, slot: &Slot, seed: &Seed) -> bool {
+        let has_travelled =
+            !slot.volume.is_empty() && ![&slot.volume, &seed.origin.volume].contains(&&self.origin.volume);
+        slot.service_id == seed.service_id && !has_travelled
     }
 
     /// Whether the seed's slot has started with these files before, and with no others since.
@@ -408,7 +419,7 @@ impl List {
             return *last == seed.revision && (!seed.is_update || self.revision == seed.revision);
         }
         // A further replica of a service that has stayed at earlier files brings nothing new.
-        let is_sibling = |slot: &Slot| slot.service_id == seed.service_id && slot.revision == seed.revision;
+        let is_sibling = |slot: &Slot| self.is_of_service(slot, seed) && slot.revision == seed.revision;
         if !seed.is_update && self.revision != seed.revision && self.slots_of(&seed.service).any(is_sibling) {
             return true;
         }
@@ -434,7 +445,11 @@ impl List {
 
     /// Records that the seed's slot starts with its files.
     pub(super) fn with_slot(mut self, seed: &Seed) -> Self {
-        let slot = Slot { service_id: seed.service_id.clone(), revision: seed.revision.clone() };
+        let slot = Slot {
+            service_id: seed.service_id.clone(),
+            revision: seed.revision.clone(),
+            volume: seed.origin.volume.clone(),
+        };
         self.slots.insert(seed.slot.clone(), slot);
         self
     }

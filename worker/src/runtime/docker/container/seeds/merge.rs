@@ -10,6 +10,7 @@
 //! | other content, or taken back | a database whose [journal](super::journals) has data | none |
 //! | another type, or taken back | a running task has a mount there | none |
 //! | other content, or taken back | as it was sent, but there before that | it is set aside without a conflict, then written or deleted |
+//! | as it was sent | its directory is created anew | it is written |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
@@ -162,15 +163,23 @@ impl<'a> Merge<'a> {
             self.wanted.iter().filter(|entry| self.is_new(entry)).flat_map(|entry| entry.path.ancestors()).collect();
         let mut directories: BTreeSet<PathBuf> =
             found.entries.values().filter(|entry| is_dir(entry)).map(|entry| entry.path.clone()).collect();
-        for wanted in self.wanted.iter().filter(|entry| read.contains_key(&entry.path)) {
+        // A directory that comes back gets all of its files, not only the changed ones.
+        let mut created: BTreeSet<&Path> = BTreeSet::new();
+        for wanted in self.wanted {
+            let is_in_created = wanted.path.parent().is_some_and(|parent| created.contains(parent));
+            if !is_in_created && !read.contains_key(&wanted.path) {
+                continue;
+            }
             // Nothing is written through a link, or below a file.
             if wanted.path.parent().is_some_and(|parent| !directories.contains(parent)) {
                 plan.outcome.skipped.insert(wanted.path.clone());
                 continue;
             }
-            let is_needed = needed.contains(&*wanted.path);
+            let is_needed = is_in_created || needed.contains(&*wanted.path);
             if let Some(entry) = self.decide(wanted, is_needed, found, &mut plan) {
-                directories.extend(is_dir(&entry).then(|| entry.path.clone()));
+                if is_dir(&entry) && directories.insert(entry.path.clone()) {
+                    created.insert(&wanted.path);
+                }
                 plan.written.push(entry);
             }
         }

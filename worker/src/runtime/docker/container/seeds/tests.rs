@@ -89,6 +89,9 @@ fn a_merge_writes_the_changes_of_the_project_and_loses_none_of_the_program() {
         ("d/ d/a=1", "d/ d/a=1 d/b=own", "d=2", "kept/d=:755 kept/d/a=1:644 kept/d/b=own:644 d=2:644"),
         ("d/ d/a=1", "d>own", "d/ d/a=2", "kept/d=own:777 d=:755 d/a=2:644"),
         ("d/ d/a=1", "d>own", "d/ d/a=1*", ""),
+        ("d/ d/a=1 d/b=1", "d>own", "d/ d/a=2 d/b=1", "kept/d=own:777 d=:755 d/a=2:644 d/b=1:644"),
+        ("d/ d/a=1 d/e/ d/e/b=1", "", "d/ d/a=2 d/e/ d/e/b=1", "d=:755 d/a=2:644 d/e=:755 d/e/b=1:644"),
+        ("d/ d/a=1 d/b=1", "d/ d/a=1", "d/ d/a=2 d/b=1", "d/a=2:644"),
     ] {
         assert_eq!(
             text(&plan(&filled(before), &seed(after), &found(present))),
@@ -262,4 +265,25 @@ fn the_revision_after_an_undoing_names_what_that_has_set_aside() {
     let repeated = undone.after(&seed("code=2 users=none"), &Outcome::default());
     assert_eq!(kept(&repeated), r#"{"users":"kept/users"}"#);
     assert_eq!(kept(&repeated.after(&seed("code=3 users=none"), &Outcome::default())), "{}");
+}
+
+#[test]
+fn a_copy_that_returns_from_another_stack_gets_its_own_files_again() {
+    let of_stack = |stack: &str| {
+        let mut own = Seed {
+            slot: format!("{stack}.1"),
+            service: stack.into(),
+            service_id: stack.into(),
+            ..seed(&format!("db={stack}"))
+        };
+        own.origin.volume = stack.into();
+        own
+    };
+    let (production, staging) = (of_stack("production"), of_stack("staging"));
+    let original = List::default().after(&production, &Outcome::default());
+    assert!(original.is_restart(&production));
+    let returned = original.after(&staging, &Outcome::default());
+    assert!(!returned.is_restart(&production));
+    assert_eq!(text(&plan(&returned, &production, &found("db=staging"))), "db=production:644");
+    assert!(!returned.after(&production, &Outcome::default()).is_restart(&staging));
 }
