@@ -48,7 +48,7 @@ pub use archive::PackedFile;
 pub use field::Finding;
 pub use files::StackFile;
 pub use networks::{ImplicitNetwork, default_network};
-pub use seeds::{SentDirectory, archive_at};
+pub use seeds::{SentDirectory, archive_at, is_merged_archive};
 
 /// The label that names a service's stack. Docker's tools use the same one.
 pub const STACK_LABEL: &str = goat_core::model::docker_names::STACK_LABEL;
@@ -82,6 +82,8 @@ pub struct Target {
     pub uncreated: BTreeSet<String>,
     /// The volumes of the stack's directories that no service mounts, and that have no data.
     pub empty: BTreeSet<String>,
+    /// The stored archives whose files a node merges into any data, also after a restore.
+    pub merged_archives: BTreeSet<String>,
     /// Whether the cluster accepts mounts with a subpath from this client.
     pub has_subpaths: bool,
 }

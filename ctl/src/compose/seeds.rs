@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use flate2::read::GzDecoder;
 use goat_core::model::file::{
     ARCHIVE_OF_CHECKOUT, ARCHIVE_OF_FIRST_FILL, ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, is_narrowed_by_checkout,
 };
@@ -164,7 +165,10 @@ impl<'a> Seeds<'a> {
         // Data gets no files. The archive that gave it its owner stays, so that the service does not change.
         if !takes_files {
             self.warn_about_unsent_files(one, to);
-            return if exists && !is_corrected {
+            // One from before git has ignored the directory would still replace files.
+            let is_outdated =
+                to.takes_files && kept.as_ref().is_some_and(|it| self.target.merged_archives.contains(&it.name));
+            return if exists && !is_corrected && !is_outdated {
                 Ok(kept)
             } else {
                 Packed::default().compress(comment).map(file).map(Some)
@@ -333,6 +337,16 @@ fn equivalents(dir: &Path, selection: Selection<'_>, packed: &Packed) -> Vec<Vec
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// Whether stored data is a seed with files, and is not only meant for a new volume.
+pub fn is_merged_archive(data: &[u8]) -> bool {
+    let decoder = GzDecoder::new(data);
+    let comment = decoder.header().and_then(|header| header.comment());
+    let is_seed =
+        [ARCHIVE_WITH_MODES, ARCHIVE_WITH_OWNERS, ARCHIVE_OF_CHECKOUT].iter().any(|it| comment == Some(it.as_bytes()));
+    let is_file = |entry: tar::Entry<'_, _>| !entry.header().entry_type().is_dir();
+    is_seed && tar::Archive::new(decoder).entries().is_ok_and(|entries| entries.flatten().any(is_file))
 }
 
 /// Returns the archive that a service gets at a target. A valid spec has at most one.

@@ -67,6 +67,21 @@ def test_an_import_gets_no_files_of_an_ignored_directory(project: Project, names
     assert project.inside("db", "ls /data").split() == names
 
 
+def test_a_directory_that_git_ignores_later_sends_no_earlier_files(project: Project) -> None:
+    project.define(db=service("./data:/data"))
+    project.write("data/rows", "first")
+    project.apply()
+    project.inside("db", "echo live >/data/rows")
+    project.write("data/rows", "local")
+    expect(project.refusal(), "has changed in the project and in the task")
+    write_ignored_data(project)
+    expect(project.apply(), "git ignores data")
+    expect(project.apply(), "nothing to do")
+    assert project.inside("db", "cat /data/rows") == "live"
+    project.cluster.goatctl("volume", "import", "app__copy.data", project.write("clean/other", "").parent, "--force", "--monitor", "0")
+    assert project.inside("db", "ls /data") == "other"
+
+
 @pytest.mark.parametrize(("ignored", "left"), [("data/", [".goat-files"]), ("*.db", [])])
 def test_an_import_empties_a_volume_after_another_import(project: Project, ignored: str, left: list[str]) -> None:
     project.define(db=service("./data:/data"))

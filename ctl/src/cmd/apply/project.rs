@@ -11,7 +11,7 @@ use goat_core::service_restore::CurrentService;
 use goat_proto::v1::ListTransfersRequest;
 use tonic::Code;
 
-use super::default_network;
+use super::{default_network, versions};
 use crate::cli::ApplyArgs;
 use crate::client::TransfersClient;
 use crate::cmd::restore::current_services;
@@ -57,6 +57,7 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
     }
     target.current = specs_of(&services, &target.stack).cloned().collect();
     find_data(context, &mut target).await?;
+    target.merged_archives = versions::merged_archives(context, &target.current).await?;
     target.has_subpaths = super::data::has_subpaths(&context.client).await?;
     let project = if is_first { &first } else { &composed };
     let (mut stack, mut warnings) =

@@ -3,15 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use goat_core::model::FileKind;
+use goat_core::model::{FileKind, ServiceSpec};
 use goat_proto::v1::FileInfo;
 
 use crate::cmd::file::{self, VERSION_LABEL, version};
 use crate::command_context::CommandContext;
 use crate::compose::backups::DeclaredBackup;
-use crate::compose::{STACK_LABEL, Stack, StackFile};
+use crate::compose::{STACK_LABEL, Stack, StackFile, is_merged_archive};
 use crate::exit::Failure;
 
+/// The label of an archive whose files a node merges into any data. No client can read a stored archive.
+const MERGED_LABEL: &str = "goat.merged";
 const KINDS: [FileKind; 2] = [FileKind::Secret, FileKind::Config];
 
 /// A file that the cluster lacks.
@@ -105,7 +107,19 @@ fn used_files(stack: &Stack) -> impl Iterator<Item = (FileKind, &String)> {
 pub async fn create(context: &CommandContext, stack: &str, NewFile { file, base }: &NewFile) -> Result<(), Failure> {
     let mut labels = vec![(STACK_LABEL.to_owned(), stack.to_owned())];
     labels.extend((file.path.is_some() || file.name != *base).then(|| (VERSION_LABEL.to_owned(), base.clone())));
+    labels.extend(
+        (file.path.is_some() && is_merged_archive(&file.data)).then(|| (MERGED_LABEL.to_owned(), "true".to_owned())),
+    );
     file::store(context, file.kind, &file.name, (file.data.clone(), labels)).await
+}
+
+/// Returns the names of the archives with [`MERGED_LABEL`], if one of these services has an archive.
+pub async fn merged_archives(context: &CommandContext, specs: &[ServiceSpec]) -> Result<BTreeSet<String>, Failure> {
+    if specs.iter().flat_map(|spec| &spec.files).all(|file| !file.is_archive) {
+        return Ok(BTreeSet::new());
+    }
+    let stored = file::list(context, FileKind::Secret).await?;
+    Ok(stored.into_iter().filter(|it| it.labels.contains_key(MERGED_LABEL)).map(|it| it.name).collect())
 }
 
 /// Removes the versions of a stack that it does not use. The managers keep those that a revision has; a later call tries again.
