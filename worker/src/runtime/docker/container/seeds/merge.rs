@@ -10,7 +10,7 @@
 //! | other content, or taken back | a database whose [journal](super::journals) has data | none |
 //! | another type, or taken back | a running task has a mount there | none |
 //! | other content, or taken back | as it was sent, but there before that | it is set aside without a conflict, then written or deleted |
-//! | as it was sent | its directory is created anew | it is written |
+//! | as it was sent | its directory is created again | it is written |
 //! | removed | any | none |
 //! | added by a revision that is taken back | present | it is deleted; a version of the program is set aside first |
 
