@@ -168,9 +168,9 @@ pub async fn run(deps: SessionDeps) {
         deps.meters.session_began(&address, opened.relayed_to.is_some());
         has_warned = has_warned || warn_if_unreachable(&deps);
         deps.signals.current_session.send_replace(Some(CurrentSession { manager: address.clone(), term: opened.term }));
-        let direct_route = opened.relayed_to.clone();
+        let relayed_to = opened.relayed_to.clone();
         let direct_route =
-            direct_route.map(|leader| direct_attempts.route_to(leader, deps.lease.scale(), Instant::now()));
+            relayed_to.clone().map(|leader| direct_attempts.route_to(leader, deps.lease.scale(), Instant::now()));
         let phase = SharedPhase::default();
         let session = async {
             let end = stream::run(opened, direct_route, &phase, &deps).await;
@@ -202,7 +202,10 @@ pub async fn run(deps: SessionDeps) {
                 info!(address, "connecting again, because the cluster's authority has changed");
             }
             _ => {
-                dialer.mark_lost(&address);
+                match &relayed_to {
+                    Some(leader) => dialer.mark_lost_relay(&address, leader),
+                    None => dialer.mark_lost(&address),
+                }
                 warn!(address, error = %end, "the session ended");
             }
         }

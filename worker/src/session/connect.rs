@@ -47,6 +47,8 @@ pub(super) struct Dialer {
     /// The manager whose session was lost. It is tried last, and only through a relay if other managers name it as the
     /// leader.
     lost_manager: Option<String>,
+    /// The manager that has relayed the lost session. Only `lost_manager` is tried after it.
+    lost_relay: Option<String>,
     reported_problem: Option<String>,
 }
 
@@ -96,7 +98,14 @@ impl Dialer {
     /// Records that the session with `address` was lost, so that other managers are tried first.
     pub(super) fn mark_lost(&mut self, address: &str) {
         self.lost_manager = Some(address.to_owned());
+        self.lost_relay = None;
         self.leader_hint = None;
+    }
+
+    /// Records that a session through `relay` was lost. The lease is too short to wait for that leader again before the next relay.
+    pub(super) fn mark_lost_relay(&mut self, relay: &str, leader: &str) {
+        self.mark_lost(leader);
+        self.lost_relay = Some(relay.to_owned());
     }
 
     pub(super) fn set_leader_hint(&mut self, leader: &str) {
@@ -167,7 +176,8 @@ impl Dialer {
         let mut addresses: Vec<&String> = deps.managers.iter().chain(&learned).collect();
         let rank = |address: &&String| match *address {
             address if Some(address) == self.leader_hint.as_ref() => 0,
-            address if Some(address) == self.lost_manager.as_ref() => 2,
+            address if Some(address) == self.lost_manager.as_ref() => 3,
+            address if Some(address) == self.lost_relay.as_ref() => 2,
             _ => 1,
         };
         addresses.sort_by_key(rank);

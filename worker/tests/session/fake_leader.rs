@@ -104,13 +104,17 @@ impl Session {
     }
 
     pub async fn welcome(&self, term: u64) {
+        self.welcome_as_relay(term, "").await;
+    }
+
+    pub async fn welcome_as_relay(&self, term: u64, leader: &str) {
         let welcome = v1::Welcome {
             cluster_id: ClusterId::from_bits(1).to_string(),
             heartbeat_interval_ms: HEARTBEAT_MS as u32,
             lease_ttl_ms: 60_000,
             lease_scale: 1,
             managers: Vec::new(),
-            relayed_to: String::new(),
+            relayed_to: leader.into(),
         };
         self.send(term, manager_message::Message::Welcome(welcome)).await;
     }

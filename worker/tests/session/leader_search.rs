@@ -82,3 +82,29 @@ async fn a_manager_that_is_elected_while_it_relays_to_the_lost_leader_is_asked_a
     worker.stop().await;
     tasks.stop(Duration::from_secs(1)).await;
 }
+
+#[tokio::test]
+async fn after_the_loss_of_a_relay_the_next_one_is_asked_before_the_leader() {
+    let tasks = TaskSet::new("managers");
+    let mut managers =
+        [start_leader(Transport::plaintext(), &tasks).await, start_leader(Transport::plaintext(), &tasks).await];
+    // By its address alone, the leader would be tried first.
+    managers.sort_by_key(|(address, _)| address.clone());
+    let [(leader, mut at_leader), (other, mut at_other)] = managers;
+    let mut worker = Worker::start().await;
+    let relay = worker.session().await;
+    relay.welcome_as_relay(1, &leader).await;
+    let managers = v1::ManagerAddresses { addresses: vec![leader.clone(), other] };
+    relay.send(1, manager_message::Message::Managers(managers)).await;
+    drop(relay);
+
+    let asked = tokio::select! {
+        biased;
+        asked = at_other.session() => asked,
+        _ = at_leader.session() => panic!("the worker spends its lease on a leader that it could not reach"),
+    };
+    asked.redirect(1, &leader).await;
+    assert!(at_other.session().await.hello().await.relay);
+    worker.stop().await;
+    tasks.stop(Duration::from_secs(1)).await;
+}
