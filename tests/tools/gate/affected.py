@@ -44,7 +44,7 @@ FEATURES = {
     r"second_writers|apply/writers|host_ports": ["scenarios/volumes/second_servers"],
     r"volume/steps|volumes/backups": ["scenarios/volumes/other_data"],
     r"volumes/targets|transfers/load|mount_points": ["scenarios/volumes/overwrites"],
-    r"successors|namespaces|pins": ["scenarios/volumes/stops"],
+    r"successors|namespaces|pins": ["scenarios/volumes/stops", "scenarios/volumes/prunes"],
     r"former_|orphans|foreign": ["scenarios/install/reinstalled_worker"],
     r"webhook|notice|alert": ["scenarios/services/notices"],
     r"route|worker/proxy|sites": ["scenarios/routes/protocols"],
