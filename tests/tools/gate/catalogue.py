@@ -32,6 +32,11 @@ NEEDS = {
     "scenarios/dashboard/pages": Need.ONE_CORE,
     "scenarios/manual/commands": Need.ONE_CORE,
     "manager/manager": Need.ONE_CORE,
+    # In these, a worker must open its next session in the second that is left of its lease.
+    "testcluster/drills::a_worker_that_cannot_reach_the_leader_finds_another_relay": Need.ALL_CORES,
+    "drill/worker-cut-leader": Need.ALL_CORES,
+    "drill/leader-freeze": Need.ALL_CORES,
+    "drill/leader-cut": Need.ALL_CORES,
 }
 # These scenarios send many files through Docker. Debian 12's daemon starts a copy of itself for each archive, and that of Debian 13
 # does not. `full` also runs them with the machine's daemon.
