@@ -8,12 +8,9 @@ from pathlib import Path
 from support.cluster import WORKERS, Cluster
 from support.waiting import wait_until
 
-# The task ends only when the scenario has locked the store, which then keeps the backup from ending.
-LINGERING = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
 
-
-def backup(directory: Path, *options: str) -> list[object]:
-    return ["volume", "backup", "data", "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options]
+def backup(directory: Path, *options: object, volume: str = "data") -> list[object]:
+    return ["volume", "backup", volume, "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options]
 
 
 def transfer(cluster: Cluster, key: str) -> str:

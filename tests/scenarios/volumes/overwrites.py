@@ -11,6 +11,7 @@ from support.programs import expect
 from support.projects import IDLE, Project, project_cluster, service
 from support.restic import PASSWORD
 from support.sample_data import other_than
+from support.stopped_tasks import backup
 from support.terminal import on_terminal
 from support.waiting import wait_until
 
@@ -36,10 +37,6 @@ def create_database(cluster: Cluster, *options: object) -> str:
     cluster.create_container_service("db", ":", "--mount", "data:/data", *options)
     (cluster.files("data") / "db").write_text("rows")
     return cluster.node_of("data")
-
-
-def backup(directory: Path, *options: object, volume: str = "data") -> list[object]:
-    return ["volume", "backup", volume, "--store", directory / "store", "--password-secret", "password", "--monitor", "0", *options]
 
 
 def rows_of(cluster: Cluster) -> str:

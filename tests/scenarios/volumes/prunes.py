@@ -11,10 +11,13 @@ from support.programs import TIMEOUT_SECONDS
 from support.projects import Project, service
 from support.restic import PASSWORD, locked, restic
 from support.sample_data import other_than
-from support.stopped_tasks import LINGERING, backup, db_in_local_network, transfer
+from support.stopped_tasks import backup, db_in_local_network, transfer
 from support.waiting import wait_until
 
 pytestmark = [pytest.mark.docker, pytest.mark.requires("restic")]
+
+# The task ends only when the scenario has locked the store, which then keeps the backup from ending.
+LINGERING = "trap 'until [ -e /data/may-end ]; do sleep 0.05; done; exit' TERM; echo row >>/data/db"
 
 
 @pytest.fixture(scope="module")
