@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use super::FencedTask;
 use super::directory::AgentDirectory;
 use crate::runtime::docker::container::fence;
-use crate::runtime::docker::{DockerRuntime, container_processes};
+use crate::runtime::docker::{DockerRuntime, container_processes_among};
 
 /// Time limit of a call to the daemon, which may be as dead as the agent.
 pub(super) const DOCKER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -44,8 +44,10 @@ pub(super) async fn kill_all(
 async fn kill_containers(due: &[&FencedTask], docker: &DockerRuntime) -> Vec<TaskId> {
     let ids: BTreeSet<_> = due.iter().map(|fenced| fenced.container_id.as_str()).collect();
     let kill_repeatedly = async {
+        let mut scan = ProcessScan::default();
         loop {
-            kill_container_processes(&ids);
+            // A process may have ended, or this process may not signal it; then Docker has to kill it.
+            scan.each_process(Path::new("/proc"), &ids, |pid| _ = kill(Pid::from_raw(pid), Signal::SIGKILL));
             tokio::time::sleep(SCAN_INTERVAL).await;
         }
     };
@@ -61,13 +63,55 @@ async fn kill_containers(due: &[&FencedTask], docker: &DockerRuntime) -> Vec<Tas
     }
 }
 
-/// Kills every process in the containers' control groups that may be signalled. If processes cannot be listed, only
-/// Docker can kill them.
-fn kill_container_processes(ids: &BTreeSet<&str>) {
-    let _ = container_processes(Path::new("/proc"), |pid, id| {
-        if ids.contains(id) {
-            // The process may have ended, or this process may not signal it; then Docker has to kill it.
-            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+/// The scans of one attempt. Only the first reads all processes: to do that in each would take the processor from the daemon whose
+/// answer ends the scans. runc forks a container's program inside its control group, so a late start shows as a new process.
+#[derive(Debug, Default)]
+struct ProcessScan {
+    /// The processes that the first complete scan has found outside of the containers.
+    others: BTreeSet<i32>,
+}
+
+impl ProcessScan {
+    /// Calls `each` for every process in the containers' control groups. If processes cannot be listed, only Docker can kill them.
+    fn each_process(&mut self, proc: &Path, ids: &BTreeSet<&str>, mut each: impl FnMut(i32)) {
+        let (mut read, mut found) = (BTreeSet::new(), BTreeSet::new());
+        let is_read = |pid| !self.others.contains(&pid) && read.insert(pid);
+        let listing = container_processes_among(proc, is_read, |pid, id| {
+            if ids.contains(id) && found.insert(pid) {
+                each(pid);
+            }
+        });
+        if listing.is_ok() && self.others.is_empty() {
+            self.others = &read - &found;
         }
-    });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_scans_read_only_the_containers_processes_and_new_ones() {
+        let (proc, id) = (tempfile::tempdir().expect("a directory"), "a".repeat(64));
+        let put = |pid: i32, group: &str| {
+            std::fs::create_dir_all(proc.path().join(pid.to_string())).expect("created");
+            std::fs::write(proc.path().join(format!("{pid}/cgroup")), format!("0::/docker/{group}")).expect("written");
+        };
+        let found = |scan: &mut ProcessScan| {
+            let mut pids = BTreeSet::new();
+            scan.each_process(proc.path(), &[id.as_str()].into(), |pid| assert!(pids.insert(pid)));
+            Vec::from_iter(pids)
+        };
+        let mut scan = ProcessScan::default();
+        put(1, "other");
+        put(2, &id);
+        assert_eq!(found(&mut scan), [2]);
+        put(3, "other");
+        assert_eq!(found(&mut scan), [2]);
+        put(1, &id);
+        put(3, &id);
+        assert_eq!(found(&mut scan), [2, 3], "a new process is read until it has joined");
+        assert_eq!(found(&mut ProcessScan::default()), [1, 2, 3], "the next attempt reads all");
+    }
 }

@@ -52,7 +52,7 @@ use images::pulled_images;
 use images::registry_credentials::RegistryCredentials;
 
 pub(crate) use daemon::daemon_info::can_deadlock;
-pub use daemon::proc_scan::{container_processes, processes_of};
+pub use daemon::proc_scan::{container_processes, container_processes_among, processes_of};
 
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
 

@@ -126,11 +126,21 @@ fn containers_with_process(proc: &Path) -> Option<BTreeSet<String>> {
 
 /// Calls `each` for every process in a container's control group, with the container's id. A process in several control
 /// groups is reported several times. An error means that some processes may have been missed.
-pub fn container_processes(proc: &Path, mut each: impl FnMut(i32, &str)) -> io::Result<()> {
+pub fn container_processes(proc: &Path, each: impl FnMut(i32, &str)) -> io::Result<()> {
+    container_processes_among(proc, |_| true, each)
+}
+
+/// Like [`container_processes`], but reads the control groups only of the processes that `is_read` accepts.
+pub fn container_processes_among(
+    proc: &Path,
+    mut is_read: impl FnMut(i32) -> bool,
+    mut each: impl FnMut(i32, &str),
+) -> io::Result<()> {
     let mut result = Ok(());
     for entry in std::fs::read_dir(proc)? {
         let entry = entry?;
-        let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
+        let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
+        let Some(pid) = pid.filter(|pid| is_read(*pid)) else { continue };
         match std::fs::read(entry.path().join("cgroup")) {
             Ok(groups) => container_ids(&String::from_utf8_lossy(&groups)).for_each(|id| each(pid, id)),
             Err(error) if is_ended_or_hidden(&error) => {}
