@@ -4,14 +4,20 @@ use std::time::Duration;
 
 use bollard::exec::StartExecOptions;
 use bollard::models::{
-    ContainerConfig, ContainerCreateBody, ContainerUpdateBody, ExecConfig, RestartPolicy, RestartPolicyNameEnum,
+    ContainerConfig, ContainerCreateBody, ContainerState, ContainerUpdateBody, ExecConfig, RestartPolicy,
+    RestartPolicyNameEnum,
 };
 use bollard::{Docker, query_parameters as query};
 use goat_system::clock::now_ms;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::time::Instant;
+
+use super::POLL_INTERVAL;
 
 const PAUSE_TIME: Duration = Duration::from_secs(2);
+/// Time limit for Docker to act on the end of a container's first process.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A container that was started from an image of another container.
 #[derive(Debug)]
@@ -116,7 +122,8 @@ pub async fn perform(
     }
 }
 
-/// Sets Docker's restart policy of the container, and kills its first process.
+/// Sets Docker's restart policy of the container, and kills its first process. Ends when Docker has applied that policy, or has left
+/// the container stopped, which a busy daemon does seconds later.
 async fn update_restart(client: &Docker, id: &str) -> Result<(), bollard::errors::Error> {
     let pid = client.inspect_container(id, None).await?.state.and_then(|state| state.pid).unwrap_or(0);
     let always = RestartPolicy { name: Some(RestartPolicyNameEnum::ALWAYS), maximum_retry_count: None };
@@ -125,6 +132,11 @@ async fn update_restart(client: &Docker, id: &str) -> Result<(), bollard::errors
     if let Some(pid) = i32::try_from(pid).ok().filter(|pid| *pid > 1) {
         // The process may have exited in the meantime.
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        let deadline = Instant::now() + RESTART_TIMEOUT;
+        let is_pending = |state: ContainerState| state.pid == Some(pid.into()) || state.restarting == Some(true);
+        while Instant::now() < deadline && client.inspect_container(id, None).await?.state.is_some_and(is_pending) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
     Ok(())
 }
