@@ -183,7 +183,9 @@ def simulation(first: int) -> Job:
 def classified(job: Job) -> Job:
     if job.name in LOAD_TESTS:
         return replace(job, need=Need.ALL_CORES, rotation="load")
-    need = NEEDS.get(job.name, job.need)
+    # A drill writes all the time, and fails if a worker loses its lease. One alone uses about a core.
+    is_drill = job.name.startswith(("drill/", "testcluster/drills::"))
+    need = NEEDS.get(job.name, Need.ONE_CORE if is_drill and job.need is Need.HALF_CORE else job.need)
     return replace(job, need=need, limit_minutes=REST_LIMIT_MINUTES if need is Need.REST else job.limit_minutes)
 
 
