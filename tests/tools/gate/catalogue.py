@@ -51,8 +51,10 @@ LOAD_TESTS = {
     "testcluster/drills::unauthenticated_clients_block_neither_members_nor_writes",
     "tests/harm::packets::many_tasks_are_removed_at_once",
 }
+# A drill writes all the time, and fails if a worker loses its lease. One alone uses about a core.
+DRILL_NEED = Need.ONE_CORE
 # The drills that every gate runs, in addition to those of testcluster/tests/drills.rs.
-DRILLS = {"network-update": Need.ALL_CORES, "docker-kill": Need.HALF_CORE, "manager-upgrade": Need.HALF_CORE}
+DRILLS = {"network-update": Need.ALL_CORES, "docker-kill": DRILL_NEED, "manager-upgrade": DRILL_NEED}
 SHORT_DRILLS = [
     "hang",
     "never-ready",
@@ -131,7 +133,8 @@ def split(program: Job) -> list[Job]:
         else:
             part = module if module in SHARING_MODULES else test
         parts.setdefault(part, {})[test] = test
-    return [replace(program, name=f"{program.name}::{part}", tests=tests, is_whole_program=False) for part, tests in parts.items()]
+    need = DRILL_NEED if program.name == "testcluster/drills" else program.need
+    return [replace(program, name=f"{program.name}::{part}", tests=tests, need=need, is_whole_program=False) for part, tests in parts.items()]
 
 
 def scenarios(markers: str) -> list[Job]:
@@ -156,7 +159,7 @@ def drill(name: str) -> Job:
     if name in DRILLS:
         return replace(job, need=DRILLS[name])
     if name in SHORT_DRILLS:
-        return replace(job, rotation="short-drills")
+        return replace(job, need=DRILL_NEED, rotation="short-drills")
     return replace(job, need=Need.ALL_CORES, rotation="other-drills")
 
 
@@ -183,9 +186,7 @@ def simulation(first: int) -> Job:
 def classified(job: Job) -> Job:
     if job.name in LOAD_TESTS:
         return replace(job, need=Need.ALL_CORES, rotation="load")
-    # A drill writes all the time, and fails if a worker loses its lease. One alone uses about a core.
-    is_drill = job.name.startswith(("drill/", "testcluster/drills::"))
-    need = NEEDS.get(job.name, Need.ONE_CORE if is_drill and job.need is Need.HALF_CORE else job.need)
+    need = NEEDS.get(job.name, job.need)
     return replace(job, need=need, limit_minutes=REST_LIMIT_MINUTES if need is Need.REST else job.limit_minutes)
 
 
