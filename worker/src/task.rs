@@ -298,6 +298,22 @@ pub struct StopOutcome {
     pub error: Option<String>,
 }
 
+/// A stop that an agent has decided on. Its signal may or may not have been sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopIntent {
+    pub outcome: StopOutcome,
+    pub grace_ms: u64,
+}
+
+impl StopIntent {
+    /// A stop whose reason the disk had no room for.
+    pub fn unexplained(meta: &TaskMeta) -> Self {
+        let error = Some("an earlier agent stopped it, and could not record why".into());
+        let outcome = StopOutcome { state: TaskState::Failed, reason: FailureReason::ExitUnknown.into(), error };
+        Self { outcome, grace_ms: meta.stop_grace_ms }
+    }
+}
+
 /// A stop whose signal is being sent, or was sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopInProgress {

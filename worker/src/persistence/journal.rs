@@ -5,19 +5,23 @@
 //! when it has ended; before that, the container or process is the record. A removed task leaves a tombstone,
 //! `tasks/ID.gone`, for some minutes: if a leader that received a report late assigns the task again, it is not started
 //! again.
+//!
+//! `tasks/ID.stop` is written before a stop signal is sent. A program may answer that signal with the exit code 0, which
+//! the next agent must not take for success. The file is not synced, since no exit counts as success after a reboot.
 
 use std::path::{Path, PathBuf};
 
 use goat_core::model::TaskId;
 
 use super::durable;
-use crate::task::TaskRecord;
+use crate::task::{StopIntent, TaskMeta, TaskRecord};
 
 pub use super::durable::Error;
 
 /// File extensions.
 const RECORD: &str = "json";
 const TOMBSTONE: &str = "gone";
+const STOP_INTENT: &str = "stop";
 
 /// The journal's directory, shared by clones. Each task must have only one writer at a time.
 #[derive(Debug, Clone)]
@@ -68,10 +72,25 @@ impl Journal {
         self.blocking(move || durable::write(&path, &record)).await
     }
 
+    /// Saves that a task is about to get its stop signal. The file is written in place: a full disk leaves it empty, which
+    /// still tells of the stop.
+    pub async fn save_stop_intent(&self, task: TaskId, intent: &StopIntent) -> Result<(), Error> {
+        let path = self.path(task, STOP_INTENT);
+        let bytes = serde_json::to_vec(intent).expect("our own types are valid JSON");
+        self.blocking(move || std::fs::write(&path, bytes).map_err(|source| Error::Io { path, source })).await
+    }
+
+    /// The stop that an earlier agent has decided on, if any.
+    pub async fn stop_intent(&self, meta: &TaskMeta) -> Option<StopIntent> {
+        let path = self.path(meta.task, STOP_INTENT);
+        let bytes = self.blocking(move || std::fs::read(path)).await.ok()?;
+        Some(serde_json::from_slice(&bytes).unwrap_or_else(|_| StopIntent::unexplained(meta)))
+    }
+
     /// Replaces a task's record with a tombstone; it is on disk when this returns.
     pub async fn bury(&self, task: TaskId) -> Result<(), Error> {
-        let (path, gone) = (self.path(task, RECORD), self.path(task, TOMBSTONE));
-        self.blocking(move || durable::rename(&path, &gone)).await
+        let [path, gone, intent] = [RECORD, TOMBSTONE, STOP_INTENT].map(|extension| self.path(task, extension));
+        self.blocking(move || durable::rename(&path, &gone).and_then(|()| durable::remove_all(&[intent]))).await
     }
 
     /// Deletes the tombstones of these tasks.
@@ -80,7 +99,7 @@ impl Journal {
         self.blocking(move || durable::remove_all(&paths)).await
     }
 
-    async fn blocking(&self, work: impl FnOnce() -> Result<(), Error> + Send + 'static) -> Result<(), Error> {
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         if self.is_inline {
             return work();
         }
@@ -110,5 +129,18 @@ mod tests {
         assert_eq!(journal.tombstones().expect("listed"), [record.meta.task]);
         journal.delete_tombstones([record.meta.task, meta(4).task]).await.expect("a missing tombstone is fine");
         assert_eq!(journal.tombstones().expect("listed"), []);
+    }
+
+    #[tokio::test]
+    async fn an_empty_stop_intent_tells_of_a_stop_until_the_task_is_buried() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (journal, meta) = (Journal::new(dir.path()), meta(3));
+        journal.load().expect("created");
+        assert_eq!(journal.stop_intent(&meta).await, None);
+        std::fs::write(journal.path(meta.task, STOP_INTENT), "").expect("written");
+        let intent = journal.stop_intent(&meta).await.expect("a stop");
+        assert_eq!((intent.outcome.state.as_str(), intent.grace_ms), ("failed", meta.stop_grace_ms));
+        journal.bury(meta.task).await.expect("buried");
+        assert_eq!(journal.stop_intent(&meta).await, None);
     }
 }

@@ -71,6 +71,7 @@ pub(super) struct Actor {
 impl Actor {
     /// Runs until the task is in its final state, which is then journaled and published.
     pub(super) async fn run(mut self) {
+        let is_adopted = self.request.is_none();
         if let Some(mut request) = self.request.take() {
             let since = Instant::now();
             let (task, service) = (request.meta.task, request.meta.service.as_str());
@@ -86,6 +87,9 @@ impl Actor {
         self.stages.in_order.iter().for_each(|stage| stage.poststart(&self.record.meta, handle));
         let exit_cause = match self.record.stop.clone() {
             Some(stop) => self.resume_stop(stop).await,
+            None if is_adopted && let Some(intent) = self.journal.stop_intent(&self.record.meta).await => {
+                self.repeat_stop(intent).await
+            }
             None => self.supervise().await,
         };
         if exit_cause == ExitCause::TaskExited {

@@ -29,6 +29,24 @@ async fn an_agent_that_restarts_during_a_grace_period_does_not_repeat_the_stop_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_task_that_ends_with_0_while_no_agent_runs_is_not_complete() {
+    let Some((daemon, mut worker)) = ready().await else { return };
+    let script = "trap 'echo TERM' TERM; trap 'exit 0' USR1; echo ready; while true; do sleep 0.02; done";
+    let id = worker.run(Job { stop_grace_ms: Some(60_000), ..Job::new(IMAGE, &["sh", "-c", script]) }).await;
+    let container = worker.until(&id, "running").await.container_id;
+    let pid = daemon.pid_of(&container).await;
+    wait_until("the task has its traps", async || daemon.output(&container).await.contains("ready")).await;
+    worker.stop_task(&id).await;
+    wait_until("the task has received the signal", async || daemon.output(&container).await.contains("TERM")).await;
+    let assigned = worker.stop().await;
+    processes::send(pid, Signal::SIGUSR1);
+    processes::wait_for("the process has ended", || !processes::is_running(pid));
+    let worker = Worker::resume(&daemon, assigned).await;
+    let report = worker.until(&id, "stopped").await;
+    assert_eq!((report.reason.as_str(), report.exit_code), ("stop-requested", Some(0)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_that_the_daemon_stopped_while_no_agent_ran_are_not_complete() {
     let Some((mut daemon, mut worker)) = ready_on(Options { has_bridge: true, ..Options::default() }).await else {
         return;

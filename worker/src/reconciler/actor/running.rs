@@ -15,13 +15,15 @@ use super::super::desired_action::{StopRequest, delay_stop, wait_for_exit, wait_
 use super::{Actor, BACKOFF, RUNTIME_TIMEOUT};
 use crate::health::{HealthProber, HealthTransition};
 use crate::runtime::{ObservedState, Started};
-use crate::task::{Exit, SIGKILL_EXIT_CODE, StopInProgress, StopOutcome};
+use crate::task::{Exit, SIGKILL_EXIT_CODE, StopInProgress, StopIntent, StopOutcome};
 
 /// A stop is journaled if it takes longer. Most tasks end sooner, and a node may stop hundreds at a time.
 const JOURNAL_STOP_AFTER: Duration = Duration::from_secs(1);
 /// A stop is not journaled if less time than this is left: the disk must not delay the stop of a task whose lease has
 /// expired.
 const MIN_JOURNALED_GRACE: Duration = Duration::from_millis(STOP_GRACE_MS + 1);
+/// The signal waits this long at most for the disk to take the intent of a stop, and at most a quarter of the grace period.
+const MAX_INTENT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum time for which a task that is being stopped makes others wait.
 const STOP_SLOT_TIME: Duration = Duration::from_secs(1);
 /// Time limit for looking up how a task ended. Without an answer the exit is reported as it is known.
@@ -149,6 +151,14 @@ impl Actor {
         ExitCause::StopRequested
     }
 
+    /// Carries out a stop that an earlier agent has decided on. The signal may not have been sent, so a task that still
+    /// runs gets it, and its whole grace period.
+    pub(super) async fn repeat_stop(&mut self, StopIntent { outcome, grace_ms }: StopIntent) -> ExitCause {
+        info!(task_id = %self.record.meta.task, reason = outcome.reason, grace_ms, "repeating the stop of a task");
+        self.stop_and_record(outcome, grace_ms).await;
+        ExitCause::StopRequested
+    }
+
     /// Stops the task and records the outcome, or that of a request to stop sooner that came in the meantime.
     async fn stop_and_record(&mut self, outcome: StopOutcome, grace_ms: u64) {
         self.prestop_stages();
@@ -201,6 +211,7 @@ impl Actor {
         let mut slot = self.wait_for_stop_slot(outcome, grace_ms).await;
         let release_at = Instant::now() + STOP_SLOT_TIME;
         let mut deadline = KillDeadline::after(grace_ms);
+        self.journal_stop_intent(StopIntent { outcome: outcome.clone(), grace_ms }).await;
         let mut backoff = BACKOFF;
         let runtime = self.runtime.clone();
         let mut journal_at = Instant::now() + JOURNAL_STOP_AFTER;
@@ -244,6 +255,18 @@ impl Actor {
             permit = stops.acquire_owned() => permit.ok(),
             // A more urgent request, as when the lease has expired.
             _ = wait_for_stop(&mut self.desired_action, grace_ms) => None,
+        }
+    }
+
+    /// Skips a task that is not known to have started: the next agent may start it, and must not find the intent later.
+    async fn journal_stop_intent(&self, intent: StopIntent) {
+        if !self.record.was_started() || self.record.stop.is_some() {
+            return;
+        }
+        let (task, limit) = (self.record.meta.task, MAX_INTENT_WAIT.min(Duration::from_millis(intent.grace_ms / 4)));
+        // A write that takes longer goes on in the background.
+        if let Ok(Err(error)) = tokio::time::timeout(limit, self.journal.save_stop_intent(task, &intent)).await {
+            warn!(task_id = %task, %error, "the reason for a task's stop could not be journaled");
         }
     }
 

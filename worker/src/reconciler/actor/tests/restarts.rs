@@ -33,6 +33,31 @@ async fn the_next_agent_continues_a_stop_without_another_signal_or_grace_period(
     assert!(matches!(stops[..], [0..=3_000]), "the rest of its grace period: {stops:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_task_that_ends_with_0_after_the_signal_of_a_killed_agent_is_not_complete() {
+    let stop = |reason, grace_ms| DesiredAction::Stop { reason, grace_ms };
+    for (action, probes, expected) in [
+        (stop(StopReason::LeaseExpired, goat_core::lease::STOP_GRACE_MS), "", ("stopped", "lease-expired")),
+        (stop(StopReason::Requested, 10_000), "", ("stopped", "stop-requested")),
+        (DesiredAction::Run, "---", ("failed", "unhealthy")),
+    ] {
+        let (killed, actor) = harness(Some(TaskState::Running), probes, 0);
+        killed.desired_action.send_replace(action);
+        let mut stops = killed.runtime.stops.subscribe();
+        tokio::select! {
+            () = actor.run() => panic!("the task does not end"),
+            _ = stops.wait_for(|stops| !stops.is_empty()) => {}
+        }
+
+        let (mut next, mut actor) = harness(Some(TaskState::Running), "", 10_000);
+        (next.journal, actor.journal) = (killed.journal.clone(), killed.journal.clone());
+        next.report_exit(0);
+        actor.run().await;
+        let published = next.published().await;
+        assert_eq!((states(&published), reason(&published)), (vec![expected.0], expected.1));
+    }
+}
+
 #[test]
 fn a_journal_of_an_earlier_version_has_no_stop() {
     let record = TaskRecord::new(meta(1), 1);
