@@ -58,7 +58,7 @@ async fn try_driver(
     let client = runtime.client()?;
     let create =
         client.create_container(Some(query::CreateContainerOptionsBuilder::default().name(name).build()), body);
-    let created = with_timeout(timeouts::START, create).await.map_err(DockerError::into_create_error)?;
+    let created = with_timeout(timeouts::START, create).await.map_err(DockerError::into_helper_error)?;
     let started =
         with_timeout(timeouts::START, client.start_container(&created.id, None::<query::StartContainerOptions>)).await;
     runtime.remove_by_name(&created.id).await?;

@@ -82,7 +82,9 @@ async fn is_missing(runtime: &DockerRuntime, request: &StartRequest, path: &str)
     let client = runtime.client()?;
     match with_timeout(timeouts::START, client.create_container(Some(options), body)).await {
         Ok(created) => runtime.remove_by_name(&created.id).await.map(|_| false),
-        Err(DockerError::Response { message, .. }) => Ok(message.contains("bind source path does not exist")),
+        Err(DockerError::Response { status, message }) if status != 409 => {
+            Ok(message.contains("bind source path does not exist"))
+        }
         Err(error) => Err(error.into_unreachable()),
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn fill_whole_volumes(
         let client = runtime.client()?.with_timeout(timeouts::UNLIMITED);
         let create = fill.clone().create_container(runtime, client, options, body);
         let created = runtime.outage.unless_down(timeouts::PATIENCE, create).await?;
-        created.map_err(|error| DockerError::from(error).into_create_error())?;
+        created.map_err(|error| DockerError::from(error).into_helper_error())?;
         runtime.remove_by_name(&name).await?;
     }
     Ok(())

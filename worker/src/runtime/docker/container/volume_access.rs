@@ -120,7 +120,7 @@ impl Location {
         let body = unstarted_container(runtime, &self.image, self.mount.clone());
         let options = query::CreateContainerOptionsBuilder::default().name(&name).build();
         let created = with_timeout(timeouts::START, runtime.client()?.create_container(Some(options), body)).await;
-        let container = created.map_err(DockerError::into_create_error)?.id;
+        let container = created.map_err(DockerError::into_helper_error)?.id;
         Ok(Opened { access: VolumeAccess { runtime, location: self, container, dir: OnceCell::new() }, _lock: lock })
     }
 }

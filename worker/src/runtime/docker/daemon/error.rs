@@ -97,6 +97,12 @@ impl DockerError {
         }
     }
 
+    /// For a container of the agent's own, whose name was freed just before. If that is taken, Docker is still creating one for a task
+    /// that was cancelled, and shows it to nobody yet. The next attempt removes it.
+    pub(crate) fn into_helper_error(self) -> Error {
+        if self.status() == Some(409) { self.into_unreachable() } else { self.into_create_error() }
+    }
+
     pub(crate) fn into_start_error(self) -> Error {
         // `docker container prune` may be deleting it just now.
         if self.is_not_found()
@@ -280,6 +286,13 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn the_taken_name_of_a_helper_fails_no_task() {
+        let taken = response(409, "Conflict. The container name \"/goat-files-n-v\" is already in use");
+        assert!(matches!(taken.into_helper_error(), Error::Unreachable { .. }), "the start is tried again");
+        assert_eq!(reason(response(404, "No such image: a:1").into_helper_error()), "missing");
     }
 
     /// The texts of the containerd image store, which new installations of Docker 29 use.
