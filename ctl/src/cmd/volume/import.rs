@@ -227,9 +227,16 @@ impl Layout {
         // GNU tar names a file with holes as if it were in a directory.
         let is_directory = (kind.is_dir() || kind.as_byte() == LISTED_DIRECTORY || names.next().is_some())
             && !first.to_string_lossy().starts_with("GNUSparseFile.");
+        let mut own: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+        if !kind.is_dir() && kind.as_byte() != LISTED_DIRECTORY {
+            own.pop();
+        }
         Ok(match self {
-            Self::Empty if is_directory => Self::Wrapped(first.to_owned()),
-            Self::Wrapped(dir) if dir.as_path() == first => Self::Wrapped(dir),
+            Self::Empty if is_directory => Self::Wrapped(own),
+            Self::Wrapped(dir) if dir.starts_with(first) => {
+                let shared = dir.ancestors().find(|it| own.starts_with(it) && it.starts_with(first));
+                Self::Wrapped(shared.unwrap_or(first).to_owned())
+            }
             Self::Empty | Self::Wrapped(_) | Self::Rooted => Self::Rooted,
         })
     }
@@ -364,6 +371,10 @@ mod tests {
             }
             copy_archive(&builder.into_inner().expect("finished")[..], io::sink())
         };
+        for names in ["var/lib/data/ var/lib/data/app/ var/lib/data/app/db", "var/lib/data/a/db var/lib/data/b/db"] {
+            let error = copy(names).expect_err(names);
+            assert!(error.to_string().contains("in its directory \"var/lib/data\""), "{names}: {error}");
+        }
         for names in ["data/ data/db", "/data/ /data/app/db", "./data/db", "data/", "._data data/ data/db"] {
             let error = copy(names).expect_err(names);
             assert!(error.to_string().contains("in its directory \"data\""), "{names}: {error}");
