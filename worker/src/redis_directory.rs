@@ -6,7 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use goat_core::model::redis::PROGRAMS;
+use goat_core::model::ServiceSpec;
+use goat_core::model::redis::{self, PROGRAMS};
 
 fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
@@ -46,9 +47,55 @@ pub(crate) fn dump_time(dir: &Path) -> Option<SystemTime> {
     dumps(dir).filter_map(|dump| dump.modified().ok()).max()
 }
 
+/// The paths in its directory at which a server looks for its append-only file. Empty if they are not known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LogPaths(Vec<PathBuf>);
+
+impl LogPaths {
+    /// A command that shows the name of the dump has all settings, or nearly so.
+    pub(crate) fn of_spec(spec: &ServiceSpec) -> Self {
+        let is_usual = redis::dump_name(spec).is_some() && !redis::renames_log(spec);
+        if is_usual { Self::with_parts(Path::new("appendonlydir"), "appendonly.aof") } else { Self::default() }
+    }
+
+    /// `process` is the directory of a server in `/proc`.
+    pub(crate) fn of_process(process: &Path) -> Self {
+        let dir = process.join("cwd").read_link().ok();
+        let of_file = |file: PathBuf| Self::of_open_file(file.strip_prefix(dir.as_ref()?).ok()?);
+        open_files(process).into_iter().flatten().find_map(of_file).unwrap_or_default()
+    }
+
+    /// From version 7 on, a server writes `DIRECTORY/NAME.NUMBER.incr.aof`, and before that just `NAME`.
+    fn of_open_file(file: &Path) -> Option<Self> {
+        let (dir, name) = (file.parent()?, file.file_name()?.to_str()?);
+        if let Some((name, _number)) = name.strip_suffix(".incr.aof").and_then(|rest| rest.rsplit_once('.')) {
+            return Some(Self::with_parts(dir, name));
+        }
+        let is_single = dir.as_os_str().is_empty() && name.ends_with(".aof") && !name.starts_with("temp-");
+        is_single.then(|| Self(vec![name.into()]))
+    }
+
+    /// Such a server also takes over the single file of an earlier version.
+    fn with_parts(dir: &Path, name: &str) -> Self {
+        Self(vec![dir.join(format!("{name}.manifest")), name.into()])
+    }
+
+    pub(crate) fn first(&self) -> Option<&PathBuf> {
+        self.0.first()
+    }
+
+    /// If the paths are not known, any append-only file counts.
+    pub(crate) fn are_in(&self, dir: &Path) -> bool {
+        match self.0.is_empty() {
+            true => logs(dir).next().is_some(),
+            false => self.0.iter().any(|path| dir.join(path).symlink_metadata().is_ok()),
+        }
+    }
+}
+
 /// Whether there is a dump and no append-only file. A server with `appendonly yes` then starts empty.
-pub(crate) fn has_only_dump(dir: &Path) -> bool {
-    dump_bytes(dir).is_some() && logs(dir).next().is_none()
+pub(crate) fn has_only_dump(dir: &Path, logs: &LogPaths) -> bool {
+    dump_bytes(dir).is_some() && !logs.are_in(dir)
 }
 
 /// Whether the append-only file has writes that no dump has. One with the size of the dump is taken for a copy of it.
@@ -65,6 +112,10 @@ pub(crate) fn may_hide_log(dir: &Path) -> bool {
     usual.is_symlink() || (usual.exists() && usual.read_dir().is_err())
 }
 
+fn open_files(process: &Path) -> Option<impl Iterator<Item = PathBuf> + use<>> {
+    Some(process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok()))
+}
+
 /// Whether the server with this directory in `/proc` writes an append-only file. `None` for another program, and for one that has ended.
 pub(crate) fn writes_log(process: &Path) -> Option<bool> {
     if !PROGRAMS.contains(&std::fs::read_to_string(process.join("comm")).ok()?.trim()) {
@@ -74,7 +125,7 @@ pub(crate) fn writes_log(process: &Path) -> Option<bool> {
     if std::fs::read_to_string(process.join("cmdline")).is_ok_and(|title| title.contains("[sentinel]")) {
         return None;
     }
-    let mut open = process.join("fd").read_dir().ok()?.flatten().filter_map(|it| it.path().read_link().ok());
+    let mut open = open_files(process)?;
     // While a server loads the first part of that file, it has no other one open.
     Some(open.any(|file| [".aof", ".base.rdb"].iter().any(|end| file.to_string_lossy().ends_with(end))))
 }
@@ -100,15 +151,29 @@ mod tests {
     }
 
     #[test]
+    fn the_open_file_of_a_server_shows_where_it_looks_for_its_log() {
+        for (file, paths) in [
+            ("logs/keys.aof.12.incr.aof", &["logs/keys.aof.manifest", "keys.aof"][..]),
+            ("keys.aof", &["keys.aof"]),
+            ("temp-rewriteaof-7.aof", &[]),
+            ("logs/keys.aof.1.base.aof", &[]),
+            ("redis.log", &[]),
+        ] {
+            let found = LogPaths::of_open_file(Path::new(file)).unwrap_or_default();
+            assert_eq!(found, LogPaths(paths.iter().map(PathBuf::from).collect()), "{file}");
+        }
+    }
+
+    #[test]
     fn a_log_may_be_behind_a_link_but_not_in_an_empty_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let logs = dir.path().join("appendonlydir");
-        assert!(!has_only_dump(dir.path()));
+        assert!(!has_only_dump(dir.path(), &LogPaths::default()));
         std::fs::write(dir.path().join("dump.rdb"), "keys").expect("written");
         std::fs::create_dir(&logs).expect("created");
-        assert!(has_only_dump(dir.path()) && !may_hide_log(dir.path()));
+        assert!(has_only_dump(dir.path(), &LogPaths::default()) && !may_hide_log(dir.path()));
         std::fs::remove_dir(&logs).expect("it is empty");
         std::os::unix::fs::symlink("/only/in/the/container", &logs).expect("linked");
-        assert!(has_only_dump(dir.path()) && may_hide_log(dir.path()));
+        assert!(has_only_dump(dir.path(), &LogPaths::default()) && may_hide_log(dir.path()));
     }
 }

@@ -55,6 +55,27 @@ def test_only_the_database_that_the_image_opens_is_imported(cluster: Cluster, di
     assert cluster.goatctl("exec", "db.1", "--", "cat", "/pg/17/docker/PG_VERSION") == "17"
 
 
+def test_a_database_is_found_at_any_depth(cluster: Cluster, directory: Path) -> None:
+    start_postgres(cluster)
+    command = importing(directory, {"var/lib/postgresql/17/docker/PG_VERSION": "17", "notes": ""}, cluster.node_of("data"))
+    expect(cluster.refusal(*command), 'their database in "/var/lib/postgresql/17/docker"')
+
+
+@pytest.mark.parametrize(
+    ("arguments", "warning"),
+    [
+        (["--mount", "data:/pg", IMAGE], "where the new files have no database"),
+        (["--mount", "data:/data", IMAGE, "--", "sh", "-c", f": redis-server --port 1; {IDLE}"], "so it starts without keys"),
+    ],
+    ids=["postgres", "redis"],
+)
+def test_files_without_any_data_of_the_server_get_a_warning(cluster: Cluster, directory: Path, arguments: list[str], warning: str) -> None:
+    cluster.goatctl("service", "create", "--name", "db", "--monitor", "0", *arguments)
+    ended = cluster.attempt(*importing(directory, {"dump.gz": "packed"}, cluster.node_of("data")))
+    assert ended.returncode == 0, ended.stderr
+    expect(ended.stderr, warning)
+
+
 def test_a_service_without_replicas_gets_a_warning(cluster: Cluster, directory: Path) -> None:
     start_postgres(cluster)
     cluster.goatctl("service", "scale", "db", 0)
@@ -78,6 +99,8 @@ def test_the_check_holds_after_the_loss_of_the_node(cluster: Cluster, directory:
         ("", "dump.rdb", 'Redis reads "keys/dump.rdb" in data'),
         ("--dbfilename own.rdb", "keys/dump.rdb", 'Redis reads "keys/own.rdb" in data'),
         ("--appendonly yes", "keys/dump.rdb", "no append-only file"),
+        ("--appendonly yes", "keys/data/dump.rdb", 'Redis reads "keys/appendonlydir/appendonly.aof.manifest" in data'),
+        ("--appendonly yes", "keys/appendonlydir/appendonly.aof.1.incr.aof", "so it would start empty"),
     ],
 )
 def test_redis_gets_no_files_that_its_command_would_not_read(

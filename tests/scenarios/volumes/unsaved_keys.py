@@ -215,6 +215,20 @@ def test_a_dump_does_not_replace_the_log_that_a_server_reads(cluster: Cluster, d
     cluster.goatctl("volume", "restore", "keys", "--force", "--monitor", "0")
 
 
+def test_a_log_that_was_set_aside_is_none(cluster: Cluster, directory: Path) -> None:
+    start_redis(cluster, "--dir /data")
+    turn_on_log(cluster)
+    cluster.goatctl("exec", "redis.1", "redis-cli", "save")
+    files = cluster.files("keys")
+    shutil.copy(files / "dump.rdb", directory)
+    shutil.copytree(files / "appendonlydir", directory / "appendonlydir.bak")
+    expect(cluster.refusal("volume", "import", "keys", directory, "--force"), "no append-only file that its server reads")
+    cluster.goatctl("service", "scale", "redis", "0")
+    (files / "appendonlydir").rename(files / "appendonlydir.bak")
+    cluster.goatctl("service", "rm", "redis")
+    expect(cluster.refusal(*creation("--dir /data --appendonly yes")), "Redis would ignore its dump in keys")
+
+
 def test_a_server_with_a_new_log_does_not_start_on_a_dump(cluster: Cluster) -> None:
     start_redis(cluster, "--dir /data")
     cluster.goatctl("service", "rm", "redis")

@@ -2,14 +2,18 @@
 //! With files of another major version, it would not start. A running server shows what it reads; without one, the specs do.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirEntry;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use goat_core::model::postgres;
 
+use super::file_search;
 use super::job::{Error, Job, blocking};
 use super::next_servers::{Mismatch, NextServer};
 
-/// The official images have their data in the volume itself, in `data`, or in `VERSION/docker`. A subpath may come before that.
+/// Limits the search for a running server. The official images have their data in the volume itself, in `data`, or in `VERSION/docker`.
+/// A subpath may come before that.
 const MAX_DEPTH: usize = 3;
 /// Limits the search in a volume with many directories of another kind.
 const MAX_DIRS: usize = 10_000;
@@ -81,21 +85,33 @@ fn find_other_version(name: &str, expected: &Expectations, staged: &Path) -> Opt
     })
 }
 
+/// Returns a server whose database `staged` lacks. Blocks.
+fn without_database<'a>(expected: &'a Expectations, staged: &Path) -> Option<(PathBuf, &'a Expectation)> {
+    let (part, server) = expected.iter().find(|(part, _)| !staged.join(part).join("PG_VERSION").exists())?;
+    Some((Path::new("/").join(part), server))
+}
+
 /// Finds a directory of a server that `staged` lacks, if that has a database which no server opens. Blocks.
-fn find_other_place(name: &str, expected: &Expectations, staged: &Path) -> Option<Mismatch> {
-    let (own, server) = expected.iter().find(|(part, _)| !staged.join(part).join("PG_VERSION").exists())?;
-    let new = data_dirs(staged).into_iter().find(|part| !expected.contains_key(part))?;
-    let [own, new] = [own, &new].map(|part| Path::new("/").join(part));
-    Some(Mismatch {
+fn find_other_place(name: &str, expected: &Expectations, staged: &Path) -> io::Result<Option<Mismatch>> {
+    let Some((own, server)) = without_database(expected, staged) else { return Ok(None) };
+    let opened = Vec::from_iter(expected.keys().map(|it| staged.join(it)).filter(|it| it.join("PG_VERSION").exists()));
+    // The directory of each database has such a file, too.
+    let is_opened =
+        |file: &Path| opened.iter().any(|it| file.parent() == Some(it) || file.starts_with(it.join("base")));
+    let is_other = |entry: &DirEntry| Ok(entry.file_name() == "PG_VERSION" && !is_opened(&entry.path()));
+    let Some(file) = file_search::find(staged, is_other)? else { return Ok(None) };
+    let mut new = Path::new("/").join(file);
+    new.pop();
+    Ok(Some(Mismatch {
         problem: format!(
             "PostgreSQL runs in {own:?} of {name}, and the new files have their database in {new:?}, so it would start empty"
         ),
         change: "give the service the PGDATA and the image of those files with --force",
         starts: server.starts,
-    })
+    }))
 }
 
-/// Fails if a server would not find the database that the files in `staged` have, or could not open it.
+/// Fails if a server would not find the database that the files in `staged` have, or could not open it. Warns if they have none.
 pub(super) async fn check_are_read(job: &Job<'_>, next: &[NextServer], name: &str, staged: &Path) -> Result<(), Error> {
     // A server that was killed has left its `postmaster.pid`.
     let is_written = job.machine.volumes().users_of(name).await?.iter().any(|user| user.can_write);
@@ -104,9 +120,21 @@ pub(super) async fn check_are_read(job: &Job<'_>, next: &[NextServer], name: &st
     let find = move || {
         // A script may have given the running server another directory than its spec does.
         let expected = present.map(|root| of_running(&root)).filter(|it| !it.is_empty()).unwrap_or(declared);
-        Ok(find_other_version(&name, &expected, &staged).or_else(|| find_other_place(&name, &expected, &staged)))
+        let mismatch = match find_other_version(&name, &expected, &staged) {
+            None => find_other_place(&name, &expected, &staged)?,
+            other_version => other_version,
+        };
+        let warning = without_database(&expected, &staged).map(|(own, _)| {
+            format!("PostgreSQL runs in {own:?} of {name}, where the new files have no database, so it starts empty or not at all")
+        });
+        Ok((mismatch, warning))
     };
-    blocking(find).await?.map_or(Ok(()), |mismatch| mismatch.report(job))
+    match blocking(find).await? {
+        (Some(mismatch), _) => return mismatch.report(job),
+        (None, Some(warning)) => job.warn(&warning),
+        (None, None) => {}
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -129,6 +157,7 @@ mod tests {
         for (files, other) in [
             (&["PG_VERSION", "base/1/PG_VERSION"][..], Some("")),
             (&["17/docker/PG_VERSION"], Some("17/docker")),
+            (&["lib/postgresql/data/pgdata/PG_VERSION"], Some("lib/postgresql/data/pgdata")),
             (&["PG_VERSION", "pgdata/PG_VERSION"], None),
             (&["notes.txt"], None),
             (&[], None),
@@ -140,7 +169,7 @@ mod tests {
                 )
             });
             let found = find_other_place("db", &of_running(present.path()), volume(files).path());
-            assert_eq!(found.map(|it| it.problem), expected, "{files:?}");
+            assert_eq!(found.expect("searched").map(|it| it.problem), expected, "{files:?}");
         }
     }
 

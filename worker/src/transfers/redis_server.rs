@@ -15,7 +15,7 @@ use rustix::thread::{self, CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::job::{Error, Machine, blocking, mebibytes};
 use super::space;
-use crate::redis_directory::{dump_bytes, writes_log};
+use crate::redis_directory::{LogPaths, dump_bytes, writes_log};
 use crate::runtime::VolumeUser;
 use crate::runtime::docker::container_processes;
 
@@ -55,6 +55,10 @@ impl<'a> Server<'a> {
     pub fn next_reads_log(&self) -> bool {
         let spec = ServiceSpec { args: vec![self.container.command.clone()], ..ServiceSpec::default() };
         redis::reads_log(&spec).unwrap_or(self.has_log)
+    }
+
+    pub fn log_paths(&self) -> LogPaths {
+        LogPaths::of_process(&self.process)
     }
 
     /// Returns the directory of its files, as a path that ends with the server.

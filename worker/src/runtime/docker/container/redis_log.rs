@@ -8,7 +8,7 @@ use goat_core::model::{FailureReason, Mount, ServiceSpec, redis};
 
 use super::seeds;
 use super::volume_access::download;
-use crate::redis_directory::{has_only_dump, has_server_without_log, may_hide_log};
+use crate::redis_directory::{LogPaths, has_only_dump, has_server_without_log, may_hide_log};
 use crate::runtime::docker::DockerRuntime;
 use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
@@ -101,7 +101,8 @@ pub(crate) async fn read_config(runtime: &DockerRuntime, container: &str, path: 
 /// Runs just before the start, since the task before this one writes its dump as it stops.
 pub(crate) async fn check_files(runtime: &DockerRuntime, request: &StartRequest, container: &str) -> Result<(), Error> {
     let Some(spec) = spec_with_log(runtime, request, container, SentFiles::Merged).await else { return Ok(()) };
-    let lacks_log = |dir: &Path| has_only_dump(dir) && !may_hide_log(dir);
+    let logs = LogPaths::of_spec(&spec);
+    let lacks_log = move |dir: &Path| has_only_dump(dir, &logs) && !may_hide_log(dir);
     let places = Vec::from_iter(redis::only_mount(&spec));
     let Some(source) = source_if(runtime, request, places, lacks_log).await? else { return Ok(()) };
     let problem = format!(
@@ -116,11 +117,11 @@ async fn source_if(
     runtime: &DockerRuntime,
     request: &StartRequest,
     places: Vec<(&Mount, &Path)>,
-    condition: fn(&Path) -> bool,
+    condition: impl Fn(&Path) -> bool + Clone + Send + 'static,
 ) -> Result<Option<String>, Error> {
     for (mount, part) in places {
         let Some(root) = directory_of(runtime, request, mount).await? else { continue };
-        let dir = root.join(&mount.subpath).join(part);
+        let (dir, condition) = (root.join(&mount.subpath).join(part), condition.clone());
         if tokio::task::spawn_blocking(move || condition(&dir))
             .await
             .map_err(|panic| Error::agent(panic.to_string()))?
