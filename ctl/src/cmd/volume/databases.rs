@@ -52,11 +52,7 @@ fn missed_database<'a>(dump: &'a [String], load: &[String]) -> Option<&'a str> {
     let line = load.join(" ");
     let words: Vec<&str> = line.split(|letter: char| !is_name_part(letter)).collect();
     let is_client = words.contains(&"psql") || words.contains(&"pg_restore");
-    // With --create, the dump names its database.
-    let creates =
-        |word: &str| word == "--create" || (!word.starts_with("--") && word.starts_with('-') && word.contains('C'));
-    let is_chosen_elsewhere =
-        line.contains('$') || words.iter().copied().chain(dump.iter().map(String::as_str)).any(creates);
+    let is_chosen_elsewhere = line.contains('$') || creates_database(dump, load);
     // Without a database, the clients take that of the user's name.
     let has_database = words.iter().any(|word| word.starts_with("-d") || *word == "--dbname");
     let is_user = |before: &str| has_database && matches!(before, "-U" | "--username");
@@ -71,10 +67,20 @@ fn undumped_database<'a>(dump: &[String], load: &'a [String]) -> Option<&'a str>
     let arguments = arguments_of_dump(dump)?;
     let user = value_of(arguments, ["-U", "--username"])?;
     let is_attached = |word: &String| word.starts_with("-d");
-    let creates = load.iter().chain(dump).any(|word| word == "-C" || word == "--create");
+    let creates = creates_database(dump, load);
     let lacks_database = named_database(arguments).is_none() && !arguments.iter().any(is_attached);
     value_of(load, ["-d", "--dbname"])
         .filter(|name| lacks_database && !creates && *name != user && name.chars().all(is_name_part))
+}
+
+/// Whether the dump decides the database. pg_restore needs its own `--create` for that: pg_dump ignores the option for an archive.
+fn creates_database(dump: &[String], load: &[String]) -> bool {
+    let creates = |line: &String| {
+        let is_short = |word: &str| !word.starts_with("--") && word.starts_with('-') && word.contains('C');
+        line.split(|letter| !is_name_part(letter)).any(|word| word == "--create" || is_short(word))
+    };
+    let is_archive = load.iter().any(|word| word.contains("pg_restore"));
+    load.iter().any(creates) || (!is_archive && dump.iter().any(creates))
 }
 
 fn value_of<'a>(words: &'a [String], names: [&str; 2]) -> Option<&'a str> {
@@ -127,6 +133,7 @@ mod tests {
             ("pg_dump -U postgres -dapp", "pg_restore -d app", None),
             ("pg_dump -U postgres postgres://db/app", "pg_restore -d app", None),
             ("pg_dump -U app", "pg_restore -d postgres --create", None),
+            ("pg_dump -U postgres -Fc -C", "pg_restore -d app", Some("app")),
             ("pg_dumpall -U postgres", "psql -d app", None),
         ] {
             assert_eq!(undumped_database(&words(dump), &words(load)), expected, "{dump}; {load}");
@@ -146,6 +153,7 @@ mod tests {
             ("pg_dump -U postgres -Fc app", "pg_restore -U postgres -dapp", None),
             ("pg_dump -U postgres -Fc app", "pg_restore -d postgres --create", None),
             ("pg_dump -C app", "psql", None),
+            ("pg_dump -Fc --create app", "pg_restore -d postgres", Some("app")),
             ("pg_dump app", "psql --dbname=app", None),
             ("pg_dump app", "sh -c psql $POSTGRES_DB", None),
             ("pg_dump app", "/load.sh", None),
