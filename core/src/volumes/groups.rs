@@ -3,12 +3,36 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::transfer::Transfer;
 use crate::model::volume::{self, may_be_named};
 use crate::model::{NodeId, ServiceSpec, Task, TaskState, Volume};
 use crate::state::{Service, State};
 
 /// Returns the newest task of each slot that mounts one of the volumes, with its spec.
 pub fn slots_mounting<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
+    let mut found = slots_of_users(state, volumes);
+    found.retain(|(task, spec)| binding_names(task, spec).any(|name| volumes.contains(&name)));
+    found
+}
+
+/// Like [`slots_mounting`], with the slots that have last written the volumes of a transfer without being tied to them.
+pub(super) fn slots_stopped_by<'a>(state: &'a State, row: &Transfer) -> Vec<(&'a Task, &'a ServiceSpec)> {
+    let has_written = |task: &Task, spec: &ServiceSpec| {
+        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some());
+        let node = ended.and_then(|it| it.node).filter(|id| row.nodes().any(|own| own == *id));
+        let Some(node) = node.and_then(|id| state.node(id)) else { return false };
+        let mut written = volume::local_mounts(spec).filter(|mount| !mount.read_only);
+        written.any(|mount| row.volumes.contains(&volume::name_of(mount, spec, task, Some(node))))
+    };
+    let mut found = slots_of_users(state, &row.volumes);
+    found.retain(|(task, spec)| {
+        binding_names(task, spec).any(|it| row.volumes.contains(&it)) || has_written(task, spec)
+    });
+    found
+}
+
+/// Returns the newest task of all slots of the services that may mount one of the volumes, with its spec.
+fn slots_of_users<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task, &'a ServiceSpec)> {
     let services: BTreeSet<_> = volumes
         .iter()
         .flat_map(|name| state.services_mounting(name))
@@ -17,9 +41,7 @@ pub fn slots_mounting<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task
         .collect();
     let tasks =
         services.into_iter().flat_map(|id| state.slots(id).filter_map(move |(slot, _)| state.incumbent(id, slot)));
-    let mut found: Vec<_> = tasks.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect();
-    found.retain(|(task, spec)| binding_names(task, spec).any(|name| volumes.contains(&name)));
-    found
+    tasks.filter_map(|task| Some((task, &**state.spec_of(task)?))).collect()
 }
 
 /// Like [`slots_mounting`], with the tasks that have to leave the volumes' node with them since they share a namespace.

@@ -348,8 +348,9 @@ def test_a_move_stops_nothing_if_another_program_has_the_port(cluster: Cluster) 
     assert cluster.running("db")[0]["id"] == task["id"]
 
 
-def test_a_backup_says_that_its_task_was_killed(cluster: Cluster, directory: Path) -> None:
-    cluster.create_container_service("db", "trap '' TERM; touch /data/deaf", "--mount", "data:/data", "--stop-grace", "1s")
+@pytest.mark.parametrize("options", [[], ["--allow-empty-volumes"]], ids=["tied", "untied"])
+def test_a_backup_says_that_its_task_was_killed(cluster: Cluster, directory: Path, options: list[str]) -> None:
+    cluster.create_container_service("db", "trap '' TERM; touch /data/deaf", "--mount", "data:/data", "--stop-grace", "1s", *options)
     wait_until("db ignores the signal", (cluster.files("data") / "deaf").exists)
     expect(cluster.attempt(*backup(directory, "--stop")).stderr, "db.1 was killed", "--stop-grace")
 
