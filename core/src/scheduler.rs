@@ -10,13 +10,14 @@ mod score;
 mod shortlist;
 
 use std::cell::Cell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::model::image::listed_reference;
 use crate::model::node::DISK_PRESSURE;
 use crate::model::{
-    Availability, Cause, ImageInfo, Mode, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task, TaskId,
-    Version, volume,
+    Availability, Cause, ImageInfo, Mode, Mount, Node, NodeId, PullPolicy, ResourceUnit, ServiceId, ServiceSpec, Task,
+    TaskId, Version, volume,
 };
 use crate::state::command::NewTask;
 use crate::state::{AddressClaims, NodeUse, State, VolumeHome, borrow_from, earlier_nodes};
@@ -329,6 +330,14 @@ impl<'a> Scheduler<'a> {
         // Also a task that may start with empty volumes prefers its data.
         let mut kept = volume::local_mounts(spec).chain(volume::path_mounts(spec).filter(|mount| !mount.is_shared));
         with_data.extend(kept.next().and_then(|_| earlier_nodes(self.state, task).next()));
+        // A slot that was scaled down has no earlier task to show its node. The volume that was created last is the best guess.
+        let is_own = |mount: &&Mount| volume::is_of_one_node(mount) && !mount.read_only && !mount.is_shared;
+        for mount in volume::lasting_mounts(spec).filter(is_own) {
+            let copy_on = |node| self.state.volumes().get(&volume::name_of(mount, spec, task, Some(node)), node.id);
+            let mut copies = Vec::from_iter(self.state.nodes().filter_map(copy_on));
+            copies.sort_by_key(|copy| Reverse(copy.created_at_ms));
+            with_data.extend(copies.iter().map(|copy| copy.node));
+        }
         with_data
     }
 

@@ -37,6 +37,14 @@ fn is_named_for_other_node(state: &State, name: &str, node: &Node) -> bool {
     is_mounted_on(None) && !is_mounted_on(Some(node))
 }
 
+/// Whether a volume may be the one that a mount with `{{.Node.Hostname}}` has on a node. Its service may not exist yet.
+fn has_name_of(volume: &str, node: &Node) -> bool {
+    volume.match_indices(&node.name).any(|(at, found)| {
+        let (before, after) = (&volume[..at], &volume[at + found.len()..]);
+        !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
+    })
+}
+
 /// Returns the volumes that a transfer must not replace if its node has them: those of other programs and clusters.
 pub fn spared_volumes(state: &State, row: &Transfer) -> Vec<String> {
     if row.is_confirmed || state.format() < LIVES_FORMAT {
@@ -216,6 +224,7 @@ pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference
             !homes.contains(&node.id),
             is_unfit,
             blocks_later,
+            !has_name_of(name, node),
             copy.is_some(),
             Reverse(node.inventory.disk_free_bytes),
         )

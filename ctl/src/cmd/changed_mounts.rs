@@ -105,7 +105,9 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         let source = source_of(old, before);
         let new = mount_at(after, &old.target);
         let data = Path::new(&source).join(&old.subpath);
-        if new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data) {
+        let is_same = new.is_some_and(|new| Path::new(&source_of(new, after)).join(&new.subpath) == data);
+        let gets_other_id = is_same && has_service_id(old) && before.name != after.name;
+        if is_same && !gets_other_id {
             changes.extend(hidden_parts(old, before, after, known));
             changes.extend(other_directory(old, before, after, known));
             continue;
@@ -127,7 +129,10 @@ pub fn compare(before: &ServiceSpec, after: &ServiceSpec, known: &KnownData) -> 
         changes.push(MountChange {
             service: after.name.clone(),
             old: Mount { source, ..old.clone() },
-            new: describe_target(after, &old.target, known),
+            new: match gets_other_id {
+                true => "an empty one, since the service gets another id".into(),
+                false => describe_target(after, &old.target, known),
+            },
             needs_consent: !is_harmless
                 && (is_recorded || is_on_server(old, before))
                 && !after.placement.allow_empty_volumes,
@@ -298,6 +303,11 @@ pub async fn warn_about_earlier_copies(client: &Client, before: &[Mount], spec: 
             print_stderr(&format!("warning: {warning}"));
         }
     }
+}
+
+/// Whether a mount gets another volume when its service is created again.
+pub fn has_service_id(mount: &Mount) -> bool {
+    template::placeholders(&mount.source).any(|found| found == template::Placeholder::ServiceId)
 }
 
 pub fn mount_at<'a>(spec: &'a ServiceSpec, target: &str) -> Option<&'a Mount> {

@@ -58,6 +58,15 @@ pub fn data_warnings(spec: &ServiceSpec) -> Vec<String> {
             spec.name, mount.target, volume::way_to_start_empty(spec)
         ));
     }
+    let is_of_node = |mount: &&Mount| volume::is_of_one_node(mount) && !mount.read_only;
+    if let Some(mount) = volume::lasting_mounts(spec).find(is_of_node).filter(|_| spec.mode != Mode::Global) {
+        warnings.push(format!(
+            "{} has the node in its name and ties no task, so {} starts empty whenever it moves to a new node; remove that \
+             placeholder to keep its data, or write {{{{.Node.ID}}}} for a cache",
+            name(mount),
+            spec.name
+        ));
+    }
     let data: Vec<&Mount> = volume::exclusive_mounts(spec).filter(|mount| !volume::is_of_one_node(mount)).collect();
     let count = data.len() + spec.mounts.iter().filter(|mount| volume::is_anonymous(mount)).count();
     // The user may have meant only one of them.

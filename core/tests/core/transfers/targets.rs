@@ -430,3 +430,11 @@ fn a_move_that_only_a_waiting_update_allows_names_a_remedy_that_works() {
     leader.run_workers();
     assert_eq!(leader.picture(DB), ["1 running w2"]);
 }
+
+#[test]
+fn a_volume_without_a_service_is_restored_on_the_node_that_it_names() {
+    let leader = running(mounting("data", 1));
+    for (name, node) in [("logs-w1", SOURCE), ("logs-w2", TARGET), ("w1_logs", SOURCE), ("w10-w2", TARGET)] {
+        assert_eq!(restore_target(&leader.state, name, None), Ok(node), "{name}");
+    }
+}

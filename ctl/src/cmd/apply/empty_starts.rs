@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use goat_core::model::template::{self, Placeholder};
-use goat_core::model::volume::{is_of_one_node, is_of_one_slot, local_mounts, name_in_slot};
+use goat_core::model::volume::{
+    is_of_one_node, is_of_one_slot, lasting_mounts, local_mounts, may_be_named, name_in_slot,
+};
 use goat_core::model::{Mount, ServiceId, ServiceSpec};
 
 use super::data::Found;
 use crate::client::Client;
+use crate::cmd::changed_mounts::{KnownData, has_service_id};
 use crate::cmd::volume::transfer;
 use crate::exit::{Failure, print_stderr};
 
@@ -22,6 +25,7 @@ pub(super) async fn warn(
     found: &[Found],
     saved: &[String],
 ) -> Result<Arrivals, Failure> {
+    warn_of_other_nodes(client, specs).await?;
     let all_names = BTreeSet::from_iter(specs.iter().flat_map(|spec| volume_names(spec)));
     let mut names = Vec::from_iter(&all_names);
     names.retain(|name| found.iter().all(|it| it.name != **name));
@@ -57,9 +61,33 @@ fn volume_names(spec: &ServiceSpec) -> Vec<String> {
     names
 }
 
-/// Whether a mount gets another volume when its service is created again.
-pub(super) fn has_service_id(mount: &Mount) -> bool {
-    template::placeholders(&mount.source).any(|found| found == Placeholder::ServiceId)
+/// Warns of the volumes that no service mounts yet, and that a mount with the node in its name would have on another node only.
+async fn warn_of_other_nodes(client: &Client, specs: &[&ServiceSpec]) -> Result<(), Failure> {
+    let mounts = specs.iter().flat_map(|spec| lasting_mounts(spec).map(move |mount| (*spec, mount)));
+    let mounts = Vec::from_iter(mounts.filter(|(_, mount)| is_of_one_node(mount)));
+    if mounts.is_empty() {
+        return Ok(());
+    }
+    for copy in KnownData::list(client).await?.iter().filter(|copy| copy.services.is_empty()) {
+        let is_missed = |(spec, mount): &&(&ServiceSpec, &Mount)| {
+            let source = template::expand(&mount.source, |placeholder| match placeholder {
+                Placeholder::NodeHostname => copy.node.clone(),
+                Placeholder::ServiceName => spec.name.clone(),
+                _ => "*".into(),
+            });
+            let on_its_node = Mount { source, ..Mount::default() };
+            may_be_named(mount, spec, &copy.name) && !may_be_named(&on_its_node, spec, &copy.name)
+        };
+        if let Some((spec, mount)) = mounts.iter().find(is_missed) {
+            let (name, node) = (&copy.name, &copy.node);
+            print_stderr(&format!(
+                "warning: the volume {name} is on {node}, where {} of {} has another name, so no task gets its data; restore it with \
+                 --to and --as under the name that it has on that node",
+                mount.source, spec.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 impl Arrivals {

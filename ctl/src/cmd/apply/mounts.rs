@@ -10,9 +10,10 @@ use goat_core::model::volume::{binding_mounts, may_be_named};
 use goat_core::model::{Mode, Mount, Route, ServiceFile, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 
-use super::empty_starts::has_service_id;
 use super::findings::Findings;
-use crate::cmd::changed_mounts::{self, KnownData, MountChange, device_of, is_built, mount_at, source_of};
+use crate::cmd::changed_mounts::{
+    self, KnownData, MountChange, device_of, has_service_id, is_built, mount_at, source_of,
+};
 use crate::cmd::file::version;
 use crate::compose::plan::{Effect, PlannedService, current_spec};
 use crate::compose::{STACK_LABEL, Stack, StackFile};
@@ -140,6 +141,8 @@ impl Comparison<'_> {
             setting.remedy().to_owned()
         } else if is_memory {
             "give the volume a new `name`".to_owned()
+        } else if has_service_id(&change.old) {
+            "to keep the data, give the volume the `name` that `goatctl volume ls` shows, and add --force".to_owned()
         } else if !subpath.is_empty() {
             format!("to keep the data, mount the subpath \"{subpath}\" of the volume {source} at {target}")
         } else if source.starts_with('/') {
