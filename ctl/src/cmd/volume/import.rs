@@ -217,20 +217,18 @@ impl Layout {
     fn with_entry(self, entry: &Entry<'_, impl Read>) -> io::Result<Self> {
         let path = entry.path()?;
         let kind = entry.header().entry_type();
-        let mut names = path.components().filter(|part| matches!(part, Component::Normal(_)));
-        let Some(first) = names.next() else { return Ok(Self::Rooted) };
-        let first = Path::new(first.as_os_str());
+        let path: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+        let Some(first) = path.iter().next().map(Path::new) else { return Ok(Self::Rooted) };
         // git and macOS add entries that only describe others.
         if kind.is_pax_global_extensions() || first.to_string_lossy().starts_with("._") {
             return Ok(self);
         }
-        // GNU tar names a file with holes as if it were in a directory.
-        let is_directory = (kind.is_dir() || kind.as_byte() == LISTED_DIRECTORY || names.next().is_some())
-            && !first.to_string_lossy().starts_with("GNUSparseFile.");
-        let mut own: PathBuf = path.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+        let mut own = path.clone();
         if !kind.is_dir() && kind.as_byte() != LISTED_DIRECTORY {
             own.pop();
         }
+        // GNU tar names a file with holes as if it were in a directory.
+        let is_directory = own.starts_with(first) && !first.to_string_lossy().starts_with("GNUSparseFile.");
         Ok(match self {
             Self::Empty if is_directory => Self::Wrapped(own),
             Self::Wrapped(dir) if dir.starts_with(first) => {
