@@ -52,9 +52,9 @@ pub(crate) fn dump_time(dir: &Path) -> Option<SystemTime> {
 pub(crate) struct LogPaths(Vec<PathBuf>);
 
 impl LogPaths {
-    /// A command that shows the name of the dump has all settings, or nearly so.
+    /// A config file may rename the append-only file.
     pub(crate) fn of_spec(spec: &ServiceSpec) -> Self {
-        let is_usual = redis::dump_name(spec).is_some() && !redis::renames_log(spec);
+        let is_usual = redis::has_all_settings(spec) && !redis::renames_log(spec);
         if is_usual { Self::with_parts(Path::new("appendonlydir"), "appendonly.aof") } else { Self::default() }
     }
 
@@ -161,6 +161,18 @@ mod tests {
         ] {
             let found = LogPaths::of_open_file(Path::new(file)).unwrap_or_default();
             assert_eq!(found, LogPaths(paths.iter().map(PathBuf::from).collect()), "{file}");
+        }
+    }
+
+    #[test]
+    fn a_config_file_may_put_the_log_anywhere() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("logs")).expect("created");
+        std::fs::write(dir.path().join("logs/appendonly.aof.manifest"), "parts").expect("written");
+        for (config, is_found) in [("", false), ("/etc/redis.conf", true)] {
+            let script = format!("redis-server {config} --appendonly yes --dbfilename keys.rdb");
+            let spec = ServiceSpec { args: vec![script], ..ServiceSpec::default() };
+            assert_eq!(LogPaths::of_spec(&spec).are_in(dir.path()), is_found, "{config}");
         }
     }
 

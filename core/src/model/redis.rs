@@ -105,7 +105,7 @@ fn is_image_of_server(spec: &ServiceSpec) -> bool {
 }
 
 /// Whether the command starts a server whose settings are all among its words.
-fn has_all_settings(spec: &ServiceSpec) -> bool {
+pub fn has_all_settings(spec: &ServiceSpec) -> bool {
     server_words(spec).is_some_and(|words| {
         // Only the first argument can be a config file. A variable there, or after a value, may stand for options.
         let is_value = |at: usize| at > 0 && words[at - 1].starts_with("--");
