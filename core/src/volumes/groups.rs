@@ -15,20 +15,28 @@ pub fn slots_mounting<'a>(state: &'a State, volumes: &[String]) -> Vec<(&'a Task
     found
 }
 
+/// A slot with a volume of a transfer.
+pub(super) struct StoppedSlot<'a> {
+    pub task: &'a Task,
+    pub spec: &'a ServiceSpec,
+    /// The last task of the slot whose program has ended.
+    pub ended: Option<&'a Task>,
+}
+
 /// Like [`slots_mounting`], with the slots that have last written the volumes of a transfer without being tied to them.
-pub(super) fn slots_stopped_by<'a>(state: &'a State, row: &Transfer) -> Vec<(&'a Task, &'a ServiceSpec)> {
-    let has_written = |task: &Task, spec: &ServiceSpec| {
-        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some());
+pub(super) fn slots_stopped_by<'a>(state: &'a State, row: &Transfer) -> Vec<StoppedSlot<'a>> {
+    let has_written = |&StoppedSlot { task, spec, ended }: &StoppedSlot<'_>| {
         let node = ended.and_then(|it| it.node).filter(|id| row.nodes().any(|own| own == *id));
         let Some(node) = node.and_then(|id| state.node(id)) else { return false };
         let mut written = volume::local_mounts(spec).filter(|mount| !mount.read_only);
         written.any(|mount| row.volumes.contains(&volume::name_of(mount, spec, task, Some(node))))
     };
-    let mut found = slots_of_users(state, &row.volumes);
-    found.retain(|(task, spec)| {
-        binding_names(task, spec).any(|it| row.volumes.contains(&it)) || has_written(task, spec)
+    let is_tied = |slot: &StoppedSlot<'_>| binding_names(slot.task, slot.spec).any(|it| row.volumes.contains(&it));
+    let slots = slots_of_users(state, &row.volumes).into_iter().map(|(task, spec)| {
+        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some());
+        StoppedSlot { task, spec, ended }
     });
-    found
+    slots.filter(|slot| is_tied(slot) || has_written(slot)).collect()
 }
 
 /// Returns the newest task of all slots of the services that may mount one of the volumes, with its spec.

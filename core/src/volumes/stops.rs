@@ -1,7 +1,7 @@
 //! Tells what the stop of a task has cost: the chance to save its data, or work that now runs twice.
 
 use super::commands::writes;
-use super::groups::slots_stopped_by;
+use super::groups::{StoppedSlot, slots_stopped_by};
 use crate::model::transfer::{Transfer, TransferPhase};
 use crate::model::{Cause, RestartCondition, ServiceSpec, Task};
 use crate::state::State;
@@ -35,12 +35,12 @@ pub(super) fn repeated_work(state: &State, row: &Transfer, max_age_ms: u64) -> O
     // The successor of an earlier transfer has been named by that one.
     let was_interrupted = |task: &Task| task.stop_cause == Some(Cause::Transfer) && task.cause != Cause::Transfer;
     let slots = slots_stopped_by(state, row);
-    slots.iter().find_map(|(task, spec)| {
-        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
+    slots.iter().find_map(|&StoppedSlot { task, spec, ended }| {
+        let ended = ended?;
         let (may_run_once, remedy) = if spec.stack().is_none() {
             (spec.runs_once(), "make it a job")
         } else {
-            let is_shared = slots.iter().any(|(other, _)| other.service != task.service);
+            let is_shared = slots.iter().any(|other| other.task.service != task.service);
             let is_young = ended.created_at_ms.saturating_add(max_age_ms) > row.started_at_ms;
             (is_shared && is_young && resembles_migration(row, ended, spec), "give it `restart: \"no\"`")
         };

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::commands::{candidates, check_load, check_subpaths, command_service, is_step, overlaps, writes};
-use super::groups::{companion, companion_on, companion_slots, slots_moving, slots_stopped_by, untied_service};
+use super::groups::{
+    StoppedSlot, companion, companion_on, companion_slots, slots_moving, slots_stopped_by, untied_service,
+};
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::{schedules, stops, turns};
 use crate::codec::LIVES_FORMAT;
@@ -493,9 +495,8 @@ fn unclean_stop(state: &State, row: &Transfer) -> Option<String> {
         (TransferWork::Move { .. }, TransferPhase::Copying) => "volume",
         _ => return None,
     };
-    slots_stopped_by(state, row).into_iter().find_map(|(task, spec)| {
-        let ended = state.tasks_of_slot(task.service, task.slot).rev().find(|it| it.exit_code.is_some())?;
-        let exit_code = ended.exit_code.filter(|_| ended.stop_cause == Some(Cause::Transfer))?;
+    slots_stopped_by(state, row).into_iter().find_map(|StoppedSlot { task, spec, ended }| {
+        let exit_code = ended.filter(|it| it.stop_cause == Some(Cause::Transfer))?.exit_code?;
         Some(format!("{}.{} {}", spec.name, task.slot, stops::problem(spec, exit_code, copy)?))
     })
 }
