@@ -445,13 +445,13 @@ pub fn may_be_named(mount: &Mount, spec: &ServiceSpec, name: &str) -> bool {
     may_be_named_on(mount, spec, name, None)
 }
 
-/// Like [`may_be_named`], on one node if that is given.
-pub fn may_be_named_on(mount: &Mount, spec: &ServiceSpec, name: &str, node: Option<&Node>) -> bool {
+/// Like [`may_be_named`], on the node with this id and name if those are given.
+pub fn may_be_named_on(mount: &Mount, spec: &ServiceSpec, name: &str, node: Option<(NodeId, &str)>) -> bool {
     let pattern = template::expand(&mount.source, |placeholder| match (placeholder, node) {
         (Placeholder::ServiceName, _) => spec.name.clone(),
         (Placeholder::TaskName, _) => format!("{}.*", spec.name),
-        (Placeholder::NodeId, Some(node)) => node.id.to_string(),
-        (Placeholder::NodeHostname, Some(node)) => node.name.clone(),
+        (Placeholder::NodeId, Some((id, _))) => id.to_string(),
+        (Placeholder::NodeHostname, Some((_, name))) => name.into(),
         _ => "*".into(),
     });
     match pattern.split_once('*').zip(pattern.rsplit_once('*')) {

@@ -204,7 +204,7 @@ fn possible_slots(state: &State, service: &Service) -> BTreeSet<u32> {
 pub(super) fn stands_for(state: &State, service: &Service, mount: &Mount, name: &str) -> bool {
     let spec = &*service.spec;
     if volume::is_of_one_node(mount) {
-        return state.nodes().any(|node| volume::may_be_named_on(mount, spec, name, Some(node)));
+        return state.nodes().any(|node| volume::may_be_named_on(mount, spec, name, Some((node.id, &node.name))));
     }
     possible_slots(state, service).into_iter().any(|slot| volume::name_in_slot(mount, spec, service.id, slot) == name)
 }

@@ -30,11 +30,11 @@ pub fn unfit_reason(state: &State, volumes: &[String], node: &Node) -> Option<St
 
 /// Whether services mount a volume, but only on another node, as with `data-{{.Node.Hostname}}`.
 fn is_named_for_other_node(state: &State, name: &str, node: &Node) -> bool {
-    let is_mounted_on = |node: Option<&Node>| {
+    let is_mounted_on = |node| {
         let mut specs = state.services_mounting(name).map(|service| &*service.spec);
         specs.any(|spec| spec.mounts.iter().any(|mount| volume::may_be_named_on(mount, spec, name, node)))
     };
-    is_mounted_on(None) && !is_mounted_on(Some(node))
+    is_mounted_on(None) && !is_mounted_on(Some((node.id, node.name.as_str())))
 }
 
 /// Whether a volume may be the one that a mount with `{{.Node.Hostname}}` has on a node. Its service may not exist yet.

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use goat_core::model::template::{self, Placeholder};
 use goat_core::model::volume::{
-    is_of_one_node, is_of_one_slot, lasting_mounts, local_mounts, may_be_named, name_in_slot,
+    is_of_one_node, is_of_one_slot, lasting_mounts, local_mounts, may_be_named, may_be_named_on, name_in_slot,
 };
 use goat_core::model::{Mount, ServiceId, ServiceSpec};
 
@@ -69,14 +68,9 @@ async fn warn_of_other_nodes(client: &Client, specs: &[&ServiceSpec]) -> Result<
         return Ok(());
     }
     for copy in KnownData::list(client).await?.iter().filter(|copy| copy.services.is_empty()) {
+        let its_node = copy.node_id.parse().ok().map(|id| (id, copy.node.as_str()));
         let is_missed = |(spec, mount): &&(&ServiceSpec, &Mount)| {
-            let source = template::expand(&mount.source, |placeholder| match placeholder {
-                Placeholder::NodeHostname => copy.node.clone(),
-                Placeholder::ServiceName => spec.name.clone(),
-                _ => "*".into(),
-            });
-            let on_its_node = Mount { source, ..Mount::default() };
-            may_be_named(mount, spec, &copy.name) && !may_be_named(&on_its_node, spec, &copy.name)
+            may_be_named(mount, spec, &copy.name) && !may_be_named_on(mount, spec, &copy.name, its_node)
         };
         if let Some((spec, mount)) = mounts.iter().find(is_missed) {
             let (name, node) = (&copy.name, &copy.node);
