@@ -286,7 +286,7 @@ def test_the_cache_hides_no_upload_that_was_cut_short(cluster: Cluster, director
 def test_a_backup_whose_prune_damages_the_store_is_no_success(cluster: Cluster, directory: Path, hook: Path, damage: str) -> None:
     rows = os.urandom(100_000).hex()
     save(cluster, directory, rows, "--keep-last", 1)
-    hook.write_text(f'case "$*" in *--dry-run) ;; forget*) {REAL_RESTIC} "$@"; cd {directory}/store && {damage}; exit;; esac')
+    hook.write_text(f'case $1 in prune) {REAL_RESTIC} "$@"; cd {directory}/store && {damage}; exit;; esac')
     expect(cluster.refusal("volume", "backup", "data"), "old ones were deleted", "may be damaged", "rebuild-index")
     hook.unlink()
     restic(directory / "store", "rebuild-index")

@@ -72,8 +72,9 @@ const ABSENT: [&str; 3] = ["Is there a repository", "bucket does not exist", "No
 /// Parts of the errors of S3 about a bucket or an object that does not exist.
 const ABSENT_IN_S3: [&str; 3] = ["not exist", "not found", "nosuch"];
 /// Parts of the errors of a store that is intact, but does not serve this node.
-const REFUSALS: [&str; 6] = [
+const REFUSALS: [&str; 7] = [
     "access denied",
+    "accessdenied",
     "permission denied",
     "read-only file system",
     "service unavailable",
@@ -453,10 +454,18 @@ impl<'a> Restic<'a> {
 
     /// Deletes backups, and the data that only they have.
     pub async fn prune(&self, snapshots: &[&str]) -> Result<(), Error> {
-        let arguments = [&["forget", "--prune", "--quiet"], snapshots].concat();
+        let forget = [&["forget", "--quiet"], snapshots].concat();
         // restic forgets first, and only then finds that the backups which stay lack data.
-        self.run_locking(&[&arguments[..], &["--dry-run"]].concat(), LONG_TIMEOUT).await.map_err(with_remedy)?;
-        self.run_locking(&arguments, LONG_TIMEOUT).await.map(drop)
+        self.run_locking(&[&forget[..], &["--prune", "--dry-run"]].concat(), LONG_TIMEOUT)
+            .await
+            .map_err(with_remedy)?;
+        // With `--prune`, restic 0.17 and 0.18 also delete the data of a backup that the store has refused to delete.
+        self.run_locking(&forget, LONG_TIMEOUT).await?;
+        match self.run_locking(&["prune", "--quiet"], LONG_TIMEOUT).await {
+            // The backups are gone, and the next prune frees their space.
+            Err(error) if is_locked(&error) => Ok(()),
+            pruned => pruned.map(drop),
+        }
     }
 }
 

@@ -108,6 +108,15 @@ pub(in crate::transfers) fn with_temporary_remedy(error: Error) -> Error {
     }
 }
 
+/// Returns the error for an output of restic that shows a refused key.
+fn wrong_key(store: &str, text: &str) -> Option<Error> {
+    WRONG_KEY.iter().any(|part| text.to_lowercase().contains(part)).then(|| {
+        Error::permanent(format!(
+            "the store {store} refuses its key; put the right one into a new secret, and pass that as --credentials-secret: {text}"
+        ))
+    })
+}
+
 pub(super) fn repository_in(environment: &[String]) -> &str {
     environment.iter().find_map(|pair| pair.strip_prefix("RESTIC_REPOSITORY=")).unwrap_or_default()
 }
@@ -227,8 +236,10 @@ impl Process {
                     }
                 }
                 () = sleep_until(deadline.at()) => {
-                    let text = format!("the store {repository} {}. {}", deadline.problem(), self.errors.text());
-                    return Err(Error::permanent(text.trim_end()));
+                    // restic 0.18 repeats a request whose key is refused.
+                    let errors = self.errors.text();
+                    let text = format!("the store {repository} {}. {errors}", deadline.problem());
+                    return Err(wrong_key(&repository, &errors).unwrap_or_else(|| Error::permanent(text.trim_end())));
                 }
             }
         }
@@ -283,10 +294,7 @@ impl Process {
                 "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
             )),
             None => Error::passing("restic was killed"),
-            _ if WRONG_KEY.iter().any(|part| text.to_lowercase().contains(part)) => Error::permanent(format!(
-                "the store {store} refuses its key; put the right one into a new secret, and pass that as --credentials-secret: {text}"
-            )),
-            _ => Error::permanent(format!("the store {store}: {text}")),
+            _ => wrong_key(store, &text).unwrap_or_else(|| Error::permanent(format!("the store {store}: {text}"))),
         }
     }
 }
