@@ -21,6 +21,7 @@ mod image_volumes;
 mod import;
 mod inner_mounts;
 mod job;
+mod known_backups;
 mod load;
 mod mapped_files;
 mod mapped_owners;

@@ -1,4 +1,4 @@
-"""A restic that is too old, and one that waits for a bucket without end. Scripts stand in for them."""
+"""Versions of restic that differ, one that is too old, and one that waits for a bucket without end. Scripts stand in for some."""
 
 import os
 import shutil
@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 from support.cluster import Cluster, docker_cluster
-from support.programs import expect
+from support.programs import expect, run
 from support.restic import PASSWORD, installed, restic
 
 pytestmark = [pytest.mark.full, pytest.mark.docker, pytest.mark.requires("restic")]
@@ -60,3 +60,34 @@ def test_an_older_restic_keeps_the_good_backup_before_the_small_ones_of_a_newer_
     expect(cluster.refusal("volume", "restore", "data", "--force"), "has only 4 B", "has 2.0 MiB")
     cluster.goatctl("volume", "backup", "data")
     assert good["id"] in [row["id"] for row in cluster.read("volume", "backups", "data")]
+
+
+def test_an_older_restic_notices_that_a_repair_has_cut_the_backup_of_a_newer_one(cluster: Cluster, directory: Path) -> None:
+    store, newer = directory / "store", installed("restic")
+    (directory / "hook").write_text(f'exec {newer} "$@"')
+    (cluster.files("data") / "db").write_bytes(os.urandom(20 << 20))
+    cluster.goatctl(*backup(store))
+    _, smaller_data, _ = sorted(store.glob("data/*/*"), key=lambda pack: pack.stat().st_size)
+    smaller_data.unlink()
+    for repair in (["index"], ["snapshots", "--forget"]):
+        run(newer, "--no-cache", "--repo", store, "repair", *repair, env={"RESTIC_PASSWORD": PASSWORD})
+    (directory / "hook").write_text("")
+    expect(cluster.refusal("volume", "restore", "data", "--force"), f"of the {20 << 20} bytes")
+    assert (cluster.files("data") / "db").stat().st_size == 20 << 20
+    # Like those of a new cluster, these managers do not know the size.
+    cluster.goatctl("volume", "backup", "data", "--forget")
+    ended = cluster.attempt("volume", "restore", "data", "--force", "--store", store, "--password-secret", "password", "--monitor", "0")
+    expect(ended.stderr, "as after a repair")
+
+
+def test_the_data_of_a_backup_stays_if_the_store_refuses_to_delete_it(cluster: Cluster, directory: Path) -> None:
+    store, newer = directory / "store", installed("restic")
+    cluster.goatctl(*backup(store), "--keep-last", 1)
+    (first,) = cluster.read("volume", "backups", "data")
+    # restic 0.18 reports that, and goes on as if it had deleted the backup.
+    kept = f"{store}/snapshots/{first['id']}"
+    refusal = f'cp {kept} {directory}/kept; {newer} "$@"; cp {directory}/kept {kept}; echo "unable to remove snapshot/1" >&2; exit'
+    (directory / "hook").write_text(f'case "$*" in *--dry-run) ;; forget*) {refusal};; esac')
+    (cluster.files("data") / "db").write_text("more rows")
+    expect(cluster.refusal("volume", "backup", "data"), "old ones were not deleted")
+    assert restic(store, "dump", first["id"], "/_data/db") == "rows"

@@ -16,7 +16,7 @@ use super::restic::Listing;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::restic::{KEEP_HOLES, Restic};
 use super::staging::{self, Staged};
-use super::{file_search, inner_mounts, load, space, subpaths};
+use super::{file_search, inner_mounts, known_backups, load, space, subpaths};
 
 /// Interval at which the progress of a download is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,10 +39,9 @@ pub(super) async fn run(
         let restic = Restic::new(job.machine, &restore.environment).without_cache();
         job.note("opening the store");
         let Listing { mut snapshots, unreadable } = restic.open(&restore.volume).await?;
+        known_backups::add_last_size(restore, &mut snapshots);
         if restore.snapshot.is_empty() {
-            check_all_are_readable(restore, unreadable)?;
-            leave_out_failed(job, restore, &mut snapshots);
-            check_last_is_listed(restore, &snapshots)?;
+            known_backups::check_newest(job, restore, &mut snapshots, unreadable)?;
             measure(job, &restic, &mut snapshots).await;
         }
         let wanted = Wanted {
@@ -64,6 +63,7 @@ pub(super) async fn run(
         for text in [catalogue.doubt_about(&backup), catalogue.remark_on(&backup, wanted)].into_iter().flatten() {
             job.warn(&text);
         }
+        known_backups::warn_of_unknown_size(job, restore, &snapshots, &backup.id);
         job.note(format!("downloading the backup {:.8}", backup.id));
         download(job, &restic, &backup, &staged.dir).await?;
         if let Some(lack) = missing_part(&backup, &staged.dir).await? {
@@ -123,43 +123,11 @@ fn life_after(
     LifeId::beginning_with(job.id.bits(), name)
 }
 
-/// If the managers know the last backup, [`check_last_is_listed`] tells whether that is the one.
-fn check_all_are_readable(restore: &RestoreOrder, unreadable: Option<String>) -> Result<(), Error> {
-    let Some(id) = unreadable.filter(|_| restore.last_snapshot.is_empty()) else { return Ok(()) };
-    Err(Error::permanent(format!(
-        "the backup {id} in the store cannot be read, and may be the newest one of {0}; `goatctl volume backups {0}` with the \
-         same store lists the others, and --backup ID restores one",
-        restore.volume
-    )))
-}
-
 /// An earlier backup that is damaged must not prevent the restore of a good one, so this only warns.
 async fn measure(job: &Job<'_>, restic: &Restic<'_>, snapshots: &mut [Snapshot]) {
     if let Some(error) = restic.measure(snapshots).await {
         job.warn(&format!("check the data: the backup may be far smaller than earlier ones, since {}", error.text));
     }
-}
-
-/// A failed backup stays in the store if another program has a lock, or if its node is lost at that moment.
-fn leave_out_failed(job: &Job<'_>, restore: &RestoreOrder, snapshots: &mut Vec<Snapshot>) {
-    if let Some(newest) = snapshots.last().filter(|it| it.is_of_any(&restore.failed_transfers)) {
-        let text =
-            format!("a newer backup has failed and may lack files, so only `--backup {:.8}` restores it", newest.id);
-        job.warn(&text);
-    }
-    snapshots.retain(|it| !it.is_of_any(&restore.failed_transfers));
-}
-
-/// restic leaves a damaged backup out of its list, and the one before it would pass for the newest.
-fn check_last_is_listed(restore: &RestoreOrder, snapshots: &[Snapshot]) -> Result<(), Error> {
-    let RestoreOrder { volume, last_snapshot, last_at_ms, .. } = restore;
-    if snapshots.is_empty() || snapshots.iter().any(|it| it.is_at_least(last_snapshot, *last_at_ms)) {
-        return Ok(());
-    }
-    Err(Error::permanent(format!(
-        "the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store; if the volume has had another store, \
-         name that with --store; `goatctl volume backups {volume}` lists the older ones, and --backup ID restores one"
-    )))
 }
 
 /// Says how much a downloaded backup lacks. `restic repair snapshots` cuts damaged files, and keeps the recorded size.

@@ -106,9 +106,14 @@ impl Snapshot {
         self.value(TIME_TAG).parse().ok().or_else(of_node).unwrap_or(0)
     }
 
-    /// Whether this is the backup with that beginning of an id and that time, or a later one.
-    pub fn is_at_least(&self, id: &str, at_ms: u64) -> bool {
-        self.id.starts_with(id) || self.original.starts_with(id) || self.at_ms() > at_ms
+    /// Whether this is the backup with that beginning of an id, or was made from it.
+    pub fn has_id(&self, id: &str) -> bool {
+        self.id.starts_with(id) || self.original.starts_with(id)
+    }
+
+    /// Whether a repair may have cut this backup, whose size only a later restic can read.
+    pub fn may_be_cut(&self) -> bool {
+        !self.original.is_empty() && self.has_life() && self.recorded_bytes().is_none()
     }
 
     fn value(&self, key: &str) -> &str {

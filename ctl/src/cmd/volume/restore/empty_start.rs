@@ -289,8 +289,14 @@ pub(super) fn check_last_is_listed(
         it.time.parse::<jiff::Timestamp>().is_ok_and(|at| at.as_millisecond().unsigned_abs() >= *last_at_ms)
     };
     let is_listed = backups.iter().any(|it| it.id.starts_with(last_snapshot.as_str()) || is_recent(it));
-    if !id.is_empty() || !is_same_store || is_listed {
+    if !id.is_empty() || is_listed {
         return Ok(());
+    }
+    if !is_same_store {
+        let text = format!("this store has only older backups of {volume} than {last_snapshot:.8}");
+        return Err(Failure::failed(text).with_hint(format!(
+            "omit --store, or choose one with --backup from `goatctl volume backups {volume}` with the same --store"
+        )));
     }
     let text = format!("the last backup of {volume}, {last_snapshot:.8}, is missing or damaged in the store");
     Err(Failure::failed(text).with_hint(format!(
@@ -373,7 +379,9 @@ mod tests {
         for (listed, second, path, wanted, is_accepted) in [
             ("aa11", 1, "/b/", "", false),
             ("aa11", 1, "/b", "aa", true),
-            ("aa11", 1, "/other", "", true),
+            ("aa11", 1, "/other", "", false),
+            ("aa11", 1, "/other", "aa", true),
+            ("cc11", 9, "/other", "", true),
             ("bb11", 1, "/b", "", true),
             ("cc11", 9, "/b", "", true),
         ] {

@@ -180,16 +180,34 @@ fn backup_order(state: &State, row: &Transfer, settings: &BackupSettings, enviro
     }
 }
 
+/// See `RestoreOrder.last_store`.
+fn other_store_of_last(known: &VolumeBackups, read: &BackupStore) -> Option<String> {
+    let former = known.former_store.as_ref().filter(|_| known.last.is_none());
+    let place = former.map_or_else(|| known.settings.store.place(), |former| former.place.clone());
+    (read.place() != place && read.place() != known.settings.store.place()).then_some(place)
+}
+
 fn restore_order(state: &State, backup: &BackupReference, environment: Vec<String>) -> v1::RestoreOrder {
-    let known = backups_in_store(state, backup);
-    let last = known.and_then(VolumeBackups::last_in_any_store);
-    let last_at_ms = last.map_or(0, |last| last.at_ms);
+    let known = state.backups_of(&backup.volume);
+    let last_store = known.and_then(|known| other_store_of_last(known, &backup.store));
+    // A restore has replaced the data of a backup of another life, so no further store needs to have that one.
+    let last = known
+        .and_then(VolumeBackups::last_in_any_store)
+        .filter(|last| last_store.is_none() || last.other_life.is_none());
+    let last_transfer = last.and_then(|last| {
+        state
+            .transfers()
+            .find(|row| matches!(row.work, TransferWork::Backup(_)) && row.progress.snapshot == last.snapshot)
+    });
     v1::RestoreOrder {
         environment,
         volume: backup.volume.clone(),
         snapshot: backup.snapshot.clone(),
         last_snapshot: last.map(|last| last.snapshot.clone()).unwrap_or_default(),
-        last_at_ms,
+        last_at_ms: last.map_or(0, |last| last.at_ms),
+        last_size_bytes: last.map_or(0, |last| last.size_bytes),
+        last_transfer: last_transfer.map(|row| row.id.to_string()).unwrap_or_default(),
+        last_store: last_store.unwrap_or_default(),
         present_life: state
             .only_copy(&backup.volume)
             .ok()
