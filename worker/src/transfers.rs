@@ -22,6 +22,7 @@ mod import;
 mod inner_mounts;
 mod job;
 mod known_backups;
+mod left_copy;
 mod load;
 mod mapped_files;
 mod mapped_owners;

@@ -13,6 +13,7 @@
 mod grpc;
 mod image_queries;
 mod leases;
+mod left_copies;
 pub mod limits;
 mod logs;
 mod orphans;

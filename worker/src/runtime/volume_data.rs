@@ -104,6 +104,10 @@ pub enum MountSource {
     Own(PathBuf),
     /// Another volume, a directory or a file, at this path of the node.
     OnNode(PathBuf),
+    /// The same for a container of another node.
+    OnOtherNode {
+        is_file: bool,
+    },
     Memory,
     /// No mount, but Docker needs that directory as well.
     WorkingDirectory,

@@ -15,13 +15,18 @@ use crate::runtime::{MountedVolume, ObservedState, VolumeUser};
 
 /// Fails if a task that has the volume, or stops with it, has written a file at one of the order's paths.
 pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) -> Result<(), Error> {
+    find_loss(machine, order, name).await?.map_or(Ok(()), |refusal| Err(Error::permanent(refusal)))
+}
+
+/// Returns the refusal of [`check`].
+pub(super) async fn find_loss(machine: &Machine, order: &TransferOrder, name: &str) -> Result<Option<String>, Error> {
     if order.image_volumes.is_empty() && order.tasks_of_unlisted_images.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     for user in machine.stopped_containers(order, name).await? {
         for (target, volume) in user.volumes.iter().filter(|(target, _)| is_endangered(order, &user, target)) {
             if has_written(machine, &user, &volume.name).await? {
-                return Err(Error::permanent(format!(
+                return Ok(Some(format!(
                     "{} keeps files in {target:?}, which is not a part of {name}: only its image declares a volume there, and the \
                      next task starts without them; save them with `goatctl cp`, and mount a named volume at exactly that path, or \
                      a tmpfs if they do not matter",
@@ -30,7 +35,7 @@ pub(super) async fn check(machine: &Machine, order: &TransferOrder, name: &str) 
             }
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn is_endangered(order: &TransferOrder, user: &VolumeUser, target: &String) -> bool {

@@ -1,13 +1,13 @@
 //! The phases of an import. A client sends a tar archive, whose files are complete in the staging volume before anything stops.
 
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use goat_core::model::transfer::TransferPhase;
 use goat_proto::operations::END_OF_IMPORT;
-use goat_proto::v1::TransferOrder;
+use goat_proto::v1::{DirectoryRights, TransferOrder};
 use goat_tree_copy::Tree;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use super::first_fill::{is_offered_files, mark_as_filled};
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::staging::{self, Staged};
-use super::{file_search, inner_mounts, space, subpaths, tar};
+use super::{file_search, inner_mounts, left_copy, space, subpaths, tar};
 use crate::runtime::COPY_INFIX;
 
 /// Time within which the client must begin, and send each further part.
@@ -91,7 +91,9 @@ async fn receive(
 ) -> Result<(), Error> {
     let replaced = job.machine.volumes().find_volume(name).await?.and_then(|volume| volume.dir);
     let had_files = replaced.as_deref().is_some_and(is_offered_files);
-    let earlier_root = replaced.as_deref().and_then(|dir| dir.metadata().ok());
+    let left = left_copy::ask(job, order, name).await?;
+    let own_root = replaced.map(|dir| dir.metadata()).transpose()?;
+    let earlier_root = left.root.or(own_root.as_ref().map(left_copy::rights_of));
     let root = dir.to_owned();
     let tree = blocking(move || {
         // An earlier agent may have left a part of the files.
@@ -100,9 +102,9 @@ async fn receive(
         }
         std::fs::create_dir(&root)?;
         // An archive need not have an entry for its root, which the tasks must still be able to write.
-        if let Some(present) = replaced.map(|dir| dir.metadata()).transpose()? {
-            std::os::unix::fs::chown(&root, Some(present.uid()), Some(present.gid()))?;
-            std::fs::set_permissions(&root, present.permissions())?;
+        if let Some(DirectoryRights { user, group, mode }) = earlier_root {
+            std::os::unix::fs::chown(&root, Some(user), Some(group))?;
+            std::fs::set_permissions(&root, Permissions::from_mode(mode))?;
         }
         Ok(Tree::open(&root)?)
     });
@@ -129,7 +131,7 @@ async fn receive(
         ));
     }
     let root = dir.to_owned();
-    if let Some(doubt) = blocking(move || Ok(doubt_about(&root, earlier_root.as_ref())?)).await? {
+    if let Some(doubt) = blocking(move || Ok(doubt_about(&root, earlier_root)?)).await? {
         job.warn(&doubt);
     }
     // An import without files is meant to empty the volume.
@@ -138,7 +140,7 @@ async fn receive(
         job.warn(&format!("the import has no files, so it leaves {name} empty"));
     }
     subpaths::check(job, order, name, dir, remedy).await?;
-    inner_mounts::add_mount_points(job, name, dir).await?;
+    inner_mounts::add_mount_points(job, name, dir, &left).await?;
     if name.contains(COPY_INFIX) {
         let root = dir.to_owned();
         blocking(move || Ok(mark_as_filled(&root, had_files)?)).await?;
@@ -161,32 +163,55 @@ fn is_around_data(dir: &Path) -> std::io::Result<bool> {
 }
 
 /// Whether users who could write a directory through its group, or as anyone, cannot write its replacement in that way.
-fn loses_shared_access(earlier: &Metadata, new: &Metadata) -> bool {
-    let group_writes = |root: &Metadata| root.mode() & 0o020 != 0 && root.gid() == earlier.gid();
-    let anyone_writes = |root: &Metadata| root.mode() & 0o002 != 0;
+fn loses_shared_access(earlier: DirectoryRights, new: DirectoryRights) -> bool {
+    let group_writes = |root: DirectoryRights| root.mode & 0o020 != 0 && root.group == earlier.group;
+    let anyone_writes = |root: DirectoryRights| root.mode & 0o002 != 0;
     !anyone_writes(new) && (anyone_writes(earlier) || (group_writes(earlier) && !group_writes(new)))
 }
 
+/// Returns the user and the group of the entries in a directory, if all have the same.
+fn only_owner_in(dir: &Path) -> std::io::Result<Option<(u32, u32)>> {
+    let mut only = None;
+    for entry in dir.read_dir()? {
+        let found = entry?.metadata()?;
+        let owner = (found.uid(), found.gid());
+        if *only.get_or_insert(owner) != owner {
+            return Ok(None);
+        }
+    }
+    Ok(only)
+}
+
 /// Returns why tasks may be unable to use the imported files.
-fn doubt_about(dir: &Path, earlier_root: Option<&Metadata>) -> std::io::Result<Option<String>> {
-    let root = dir.metadata()?;
-    let (owner, earlier_owner) = (root.uid(), earlier_root.map(|root| (root.uid(), root.gid())));
-    if let Some(earlier) = earlier_root.filter(|earlier| earlier.uid() == 0 && loses_shared_access(earlier, &root)) {
+fn doubt_about(dir: &Path, earlier_root: Option<DirectoryRights>) -> std::io::Result<Option<String>> {
+    let root = left_copy::rights_of(&dir.metadata()?);
+    let (owner, earlier_owner) = (root.user, earlier_root.map(|root| (root.user, root.group)));
+    if let Some(earlier) = earlier_root.filter(|earlier| earlier.user == 0 && loses_shared_access(*earlier, root)) {
         return Ok(Some(format!(
             "the volume had the group {} and the mode {:o}, which let others than its owner write; if its tasks cannot write now, \
              import the directory with their user as --owner",
-            earlier.gid(),
-            earlier.mode() & 0o7777
+            earlier.group, earlier.mode
         )));
     }
-    let anyone_enters = |root: &Metadata| root.mode() & 0o001 != 0;
-    if earlier_root.is_some_and(|earlier| earlier.uid() == owner && anyone_enters(earlier))
-        && !anyone_enters(&root)
+    let anyone_enters = |root: DirectoryRights| root.mode & 0o001 != 0;
+    if earlier_root.is_some_and(|earlier| earlier.user == owner && anyone_enters(earlier))
+        && !anyone_enters(root)
         && file_search::has_entries(dir)
     {
         return Ok(Some(format!(
             "the volume now has the mode {:o}, so other users cannot read it; if its tasks must, import the directory with the mode 755",
-            root.mode() & 0o7777
+            root.mode
+        )));
+    }
+    // The earlier owner is not known after the loss of a node, and an archive need not have an entry for its root.
+    if earlier_root.is_none()
+        && owner == 0
+        && root.mode & 0o022 == 0
+        && let Some((user, group)) = only_owner_in(dir)?.filter(|(user, _)| *user != 0)
+    {
+        return Ok(Some(format!(
+            "the files belong to the user {user}, but the volume itself to root; if tasks must create files there, import a directory \
+             with `--owner {user}:{group}`"
         )));
     }
     // tar gives root the directories for which an archive has no entry.

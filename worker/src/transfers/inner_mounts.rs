@@ -8,21 +8,30 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use goat_proto::v1::LeftCopy;
+
 use self::mount_point::MountPoint;
 use super::file_search::has_entries;
 use super::job::{Error, Job};
+use super::left_copy;
 use crate::runtime::{ContainerMount, MountSource};
 
-pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path) -> Result<(), Error> {
+pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path, left: &LeftCopy) -> Result<(), Error> {
     // With any entry, Docker would not fill the volume from an image, and a database may refuse to start in it.
     if !has_entries(dir) {
         return Ok(());
     }
     let volumes = job.machine.volumes();
-    let Some(present) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) else { return Ok(()) };
-    for user in volumes.users_of(name).await? {
-        let mounts = volumes.mounts_of(&user.container_id, name, &present).await?;
-        let (volume, present, dir) = (name.to_owned(), present.clone(), dir.to_owned());
+    // The mounts of each container, and the files that it has now. Those of another node are out of sight.
+    let mut containers = Vec::new();
+    if let Some(present) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) {
+        for user in volumes.users_of(name).await? {
+            containers.push((volumes.mounts_of(&user.container_id, name, &present).await?, present.clone()));
+        }
+    }
+    containers.extend(left.tasks.iter().map(|task| (left_copy::mounts_of(task), dir.with_extension("absent"))));
+    for (mounts, present) in containers {
+        let (volume, dir) = (name.to_owned(), dir.to_owned());
         // Other mounts may be on a server that hangs.
         let added = tokio::task::spawn_blocking(move || add_all(&volume, &mounts, &present, &dir));
         for path in added.await.map_err(io::Error::other)?? {
@@ -59,6 +68,7 @@ fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) ->
         let is_dir = match (&original, &mount.source) {
             (Some(path), _) | (None, MountSource::OnNode(path)) => !path.is_file(),
             (None, MountSource::Own(part)) => !present.join(part).is_file(),
+            (None, MountSource::OnOtherNode { is_file }) => !is_file,
             (None, MountSource::Memory | MountSource::WorkingDirectory) => true,
         };
         let in_the_way = obstacle(&new.root, &new.path, is_dir)?;

@@ -34,7 +34,7 @@ const MAX_PASSES: u32 = 5;
 const SHORT_PASS: Duration = Duration::from_secs(1);
 const QUEUE: usize = 8;
 
-type Client = VolumeSourceClient<Channel>;
+pub(super) type Client = VolumeSourceClient<Channel>;
 
 /// The known content of the files in the staging volume, by the numbers of the volumes.
 #[derive(Debug, Default)]
@@ -50,7 +50,7 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, E
     })
 }
 
-fn connect(job: &Job<'_>, address: &str) -> Result<Client, Error> {
+pub(super) fn connect(job: &Job<'_>, address: &str) -> Result<Client, Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     let endpoint = endpoint
         .map_err(|error| Error::permanent(format!("the address {address:?} of the source: {error}")))?

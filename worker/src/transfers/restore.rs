@@ -16,7 +16,7 @@ use super::restic::Listing;
 use super::restic::snapshot::{Snapshot, catalogue};
 use super::restic::{KEEP_HOLES, Restic};
 use super::staging::{self, Staged};
-use super::{file_search, inner_mounts, known_backups, load, space, subpaths};
+use super::{file_search, inner_mounts, known_backups, left_copy, load, space, subpaths};
 
 /// Interval at which the progress of a download is reported.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,6 +31,7 @@ pub(super) async fn run(
     let is_load = !order.command.is_empty();
     let staged = Staged::open(job, 0).await?;
     if staged.mark()?.is_none() {
+        let left = left_copy::ask(job, order, name).await?;
         if !is_load {
             staging::check_replaceable(job, order, name).await?;
             staging::pin(job).await;
@@ -76,7 +77,7 @@ pub(super) async fn run(
         let remedy = restore.snapshot.is_empty().then(|| format!("`--backup {:.8}` restores them anyway", backup.id));
         subpaths::check(job, order, name, &staged.dir, remedy.as_deref()).await?;
         if !is_load {
-            inner_mounts::add_mount_points(job, name, &staged.dir).await?;
+            inner_mounts::add_mount_points(job, name, &staged.dir, &left).await?;
         }
         let life = life_after(job, &order.command, restore, name, &catalogue, &backup);
         staged.set_complete(name, backup.id, Some(life)).await?;

@@ -1,4 +1,5 @@
-//! Serves the files of a volume that moves. Only the node that the leader's order names gets them.
+//! Serves the files of a volume that moves, and describes one that is replaced elsewhere. Only the node that the leader's order names
+//! gets an answer.
 
 use std::collections::HashMap;
 use std::io;
@@ -11,7 +12,7 @@ use goat_core::model::transfer::TransferPhase;
 use goat_proto::convert::WireEnum;
 use goat_proto::v1::transfer_order::Work;
 use goat_proto::v1::volume_source_server::{VolumeSource, VolumeSourceServer};
-use goat_proto::v1::{FilePart, FileParts, FileRange, ReadRequest, TreeEntries, VolumeSelection};
+use goat_proto::v1::{FilePart, FileParts, FileRange, LeftCopy, ReadRequest, TreeEntries, VolumeSelection};
 use goat_tls::{Caller, Role};
 use goat_tree_copy::{Tree, Writers, scan, send_range};
 use prost::Message;
@@ -20,8 +21,8 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
 
-use super::job::{Error, Machine, Orders};
-use super::{image_volumes, stopped_tasks, substitutes, unsaved_keys};
+use super::job::{Error, Job, Machine, Orders};
+use super::{image_volumes, left_copy, stopped_tasks, substitutes, unsaved_keys};
 
 /// The size at which a request, or a part of an answer, is sent.
 pub(super) const REQUEST_BYTES: usize = 32 << 10;
@@ -57,6 +58,12 @@ fn status(error: impl Into<Error>) -> Status {
     Status::new(if is_permanent { PERMANENT } else { tonic::Code::Unavailable }, text)
 }
 
+/// A cluster without TLS cannot tell its nodes apart.
+fn is_node(caller: &Caller, id: &str) -> bool {
+    let has_id = caller.subject.as_ref().is_some_and(|it| it.role == Role::Worker && it.id == id);
+    !id.is_empty() && (caller.is_plaintext || has_id)
+}
+
 /// Sends messages from a thread.
 struct Batches<M> {
     sender: mpsc::Sender<Result<M, Status>>,
@@ -89,9 +96,7 @@ impl Source {
         let orders = self.orders.borrow();
         let Some(order) = orders.as_ref().and_then(|orders| orders.get(&id)) else { return false };
         let Some(Work::Send(send)) = &order.work else { return false };
-        // A cluster without TLS cannot tell its nodes apart.
-        let is_receiver = caller.is_plaintext
-            || caller.subject.as_ref().is_some_and(|it| it.role == Role::Worker && it.id == send.receiver_id);
+        let is_receiver = is_node(caller, &send.receiver_id);
         // The last pass must wait until the tasks have stopped.
         let is_too_early = selection.is_final && order.phase != TransferPhase::Copying.wire_name();
         is_receiver && order.volumes.contains(&selection.volume) && !is_too_early
@@ -180,6 +185,27 @@ impl Source {
         })
     }
 
+    async fn left_copy(self, request: Request<VolumeSelection>) -> Result<LeftCopy, Status> {
+        let no_order = || Status::unavailable("it has no such order from the leader");
+        let selection = request.get_ref();
+        let id = selection.transfer_id.parse().map_err(|_| no_order())?;
+        // The caller may have got its own order first.
+        let mut orders = self.orders.clone();
+        let has_order = |orders: &Option<Orders>| orders.as_ref().is_some_and(|orders| orders.contains_key(&id));
+        let _ = tokio::time::timeout(left_copy::TIMEOUT, async { orders.wait_for(has_order).await.map(drop) }).await;
+        let order = self.order_of(selection).ok_or_else(no_order)?;
+        let (Some(caller), Some(Work::Send(send)), Some(machine)) =
+            (request.extensions().get(), &order.work, self.machine.get())
+        else {
+            return Err(no_order());
+        };
+        if !is_node(caller, &send.asker_id) || !order.volumes.contains(&selection.volume) {
+            return Err(no_order());
+        }
+        let job = Job::new(id, machine, orders, watch::Sender::default());
+        left_copy::describe(&job, &order, &selection.volume).await.map_err(status)
+    }
+
     async fn parts(
         self,
         caller: Option<Caller>,
@@ -213,6 +239,11 @@ impl Source {
 impl VolumeSource for Source {
     type ScanStream = Messages<TreeEntries>;
     type ReadStream = Messages<FileParts>;
+    type DescribeStream = Messages<LeftCopy>;
+
+    async fn describe(&self, request: Request<VolumeSelection>) -> Result<Response<Self::DescribeStream>, Status> {
+        Ok(Response::new(futures::stream::once(self.clone().left_copy(request)).boxed()))
+    }
 
     async fn scan(&self, request: Request<VolumeSelection>) -> Result<Response<Self::ScanStream>, Status> {
         Ok(Response::new(self.clone().entries(request).try_flatten_stream().boxed()))

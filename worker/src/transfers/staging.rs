@@ -27,7 +27,9 @@ use tracing::{info, warn};
 use super::first_fill::mark_as_filled;
 use super::job::{Error, Job, Machine, blocking, dir_of, log_step};
 use super::next_servers::NextServer;
-use super::{file_search, image_volumes, mapped_owners, postgres_files, redis_files, stopped_tasks, unsaved_keys};
+use super::{
+    file_search, image_volumes, left_copy, mapped_owners, postgres_files, redis_files, stopped_tasks, unsaved_keys,
+};
 use crate::persistence::durable;
 use crate::runtime::{COPY_INFIX, LocalVolume, mount_points, stores};
 
@@ -195,7 +197,8 @@ pub(super) async fn pin_present(job: &Job<'_>, order: &TransferOrder, name: &str
         stopped_tasks::check_before_replacement(job, order, name).await?;
         job.pin(name).await;
     }
-    Ok(())
+    // Its tasks may have written while the files arrived.
+    left_copy::ask(job, order, name).await.map(drop)
 }
 
 impl Staged {

@@ -10,6 +10,7 @@ use goat_core::state::change::ChangeSet;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::LeaderSessions;
+use super::left_copies::node_to_ask;
 
 /// Routes changes until it is cancelled.
 pub(super) async fn run(active: Arc<LeaderSessions>) {
@@ -64,7 +65,11 @@ fn route_transfers(active: &LeaderSessions, change: &ChangeSet) {
     if change.transfer_nodes.is_empty() {
         return;
     }
-    let others: Vec<NodeId> = active.group.view().read().active_transfers().map(|transfer| transfer.node).collect();
+    let others: Vec<NodeId> = {
+        let state = active.group.view().read();
+        let asked = state.active_transfers().filter_map(|transfer| node_to_ask(&state, transfer));
+        state.active_transfers().map(|transfer| transfer.node).chain(asked.map(|node| node.id)).collect()
+    };
     for session in change.transfer_nodes.iter().chain(&others).filter_map(|node| active.session_of(*node)) {
         session.transfers_changed.notify_one();
     }

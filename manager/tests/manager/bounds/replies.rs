@@ -58,6 +58,9 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("ImageQuery", &["image", "registry"]),
     ("JoinManagerReply", &["cluster_id", "certificate", "authorities"]),
     ("JoinWorkerReply", &["cluster_id", "certificate", "authorities", "managers"]),
+    ("LeftCopy", &["refusal", "tasks", "warning"]),
+    ("LeftMount", &["own_part", "target"]),
+    ("LeftTask", &["mounts"]),
     ("ListAuditReply", &["entries"]),
     ("ListBackupSettingsReply", &["next", "volumes"]),
     ("ListCertificatesReply", &["certificates", "next"]),
@@ -125,7 +128,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     ("Revision", &["author", "message", "state", "error"]),
     ("RoutedHost", &["host", "routes"]),
     ("Run", &["state", "error", "author", "message"]),
-    ("SendOrder", &["receiver_id"]),
+    ("SendOrder", &["asker_id", "receiver_id"]),
     ("Service", &["id"]),
     ("ServiceEffect", &["effect", "name", "new_nodes", "reason"]),
     ("ServiceEntry", &["name", "stack", "aliases", "ports", "endpoint_mode"]),
@@ -170,6 +173,7 @@ pub const REPLY_FIELDS: &[(&str, &[&str])] = &[
     (
         "TransferOrder",
         &[
+            "left_address",
             "command",
             "id",
             "image_volumes",

@@ -65,7 +65,7 @@ impl MountPoint {
             }
             MountSource::Own(part) => (own.to_owned(), part.iter().chain(rest).collect()),
             MountSource::OnNode(dir) => (dir.clone(), rest.to_owned()),
-            MountSource::Memory | MountSource::WorkingDirectory => return None,
+            MountSource::OnOtherNode { .. } | MountSource::Memory | MountSource::WorkingDirectory => return None,
         };
         Some(Self { root, path, is_read_only: outer.is_read_only })
     }

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 
 use super::Session;
+use crate::leader::dispatcher::left_copies::node_to_ask;
 use crate::leader::dispatcher::session_handle::{SessionEnd, UntilEnd};
 use crate::raft::Group;
 use crate::security::credentials::{login_for, store_environment};
@@ -62,7 +63,7 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
             session.active.propose_until_decided(node, Action::ChangeTransfers(change)).await?;
         }
     }
-    let rows: Vec<Transfer> = transfers_of(&group.view().read(), node).cloned().collect();
+    let rows = ordered_transfers(&group.view().read(), node);
     let orders: Vec<_> = rows.iter().map(|row| order(group, node, row)).collect();
     if sent.as_ref() != Some(&orders) {
         *sent = Some(orders.clone());
@@ -72,6 +73,11 @@ async fn compare(session: &Session<'_>, sent: &mut Option<Vec<v1::TransferOrder>
         session.send(manager_message::Message::Transfers(v1::TransferOrders { orders })).await?;
     }
     Ok(())
+}
+
+fn ordered_transfers(state: &State, node: NodeId) -> Vec<Transfer> {
+    let asking = state.active_transfers().filter(|row| node_to_ask(state, row).is_some_and(|asked| asked.id == node));
+    transfers_of(state, node).chain(asking).cloned().collect()
 }
 
 /// Returns the images of the tasks that follow a transfer's volumes, by their references on nodes, with their names in registries.
@@ -262,8 +268,10 @@ fn order(group: &Group, node: NodeId, row: &Transfer) -> v1::TransferOrder {
         order.tasks_of_unlisted_images =
             tasks_of_unlisted_images(&state, row).map(|task| task.id.to_string()).collect();
     }
-    if row.node != node {
-        order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string() }));
+    if row.source() == Some(node) {
+        order.work = Some(Work::Send(v1::SendOrder { receiver_id: row.node.to_string(), ..v1::SendOrder::default() }));
+    } else if row.node != node {
+        order.work = Some(Work::Send(v1::SendOrder { asker_id: row.node.to_string(), ..v1::SendOrder::default() }));
     } else if let Err(status) = add_work(group, row, &mut order) {
         order.problem = status.message().to_owned();
     }
@@ -296,6 +304,8 @@ fn add_work(group: &Group, row: &Transfer, order: &mut v1::TransferOrder) -> Res
     if matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. }) {
         order.subpaths = subpaths(&state, &row.volumes[0]);
         order.servers = servers(&state, &row.volumes[0]);
+        order.left_address =
+            node_to_ask(&state, row).map(|node| node.inventory.agent_address.clone()).unwrap_or_default();
     }
     order.work = Some(match &row.work {
         TransferWork::Import { overwrites } => {
