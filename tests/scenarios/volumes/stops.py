@@ -195,6 +195,17 @@ def test_an_import_fills_an_empty_volume_and_names_the_files_around_it(cluster: 
     assert cluster.goatctl("exec", "db.1", "ls", "/db/17") == "row\n"
 
 
+def test_a_load_that_leaves_the_volume_empty_is_no_success(cluster: Cluster, directory: Path) -> None:
+    cluster.add_image_with_volumes("around", "/db")
+    cluster.create_container_service("db", ":", "--mount", "data:/db/17")
+    cluster.goatctl("service", "update", "db", "--image", "around", "--no-resolve-image", "--monitor", "0")
+    cluster.goatctl("volume", "backup", "data", "--dump", "echo rows", "--store", directory / "store", "--password-secret", "password")
+    restore = ["volume", "restore", "data", "--force", "--monitor", "0", "--load"]
+    expect(cluster.refusal(*restore, "sh -c 'cat >/db/18'"), "data is still empty after the load", '"/db"')
+    cluster.goatctl(*restore, "sh -c 'cat >/db/17/rows'")
+    assert (cluster.files("data") / "rows").read_text() == "rows\n"
+
+
 def test_an_update_warns_of_an_empty_volume_inside_that_of_the_image(cluster: Cluster) -> None:
     cluster.add_image_with_volumes("around", "/db")
     cluster.create_container_service("db", ":", "--mount", "data:/db/17")

@@ -81,6 +81,18 @@ pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str, users: &[VolumeUse
     }
 }
 
+/// Fails if a load has left its mount empty, and has written around it.
+pub(super) async fn check_load_has_arrived(machine: &Machine, name: &str) -> Result<(), Error> {
+    // Files that cannot be read say nothing against the load.
+    let users = machine.volumes().users_of(name).await.unwrap_or_default();
+    let found = find_files_around(machine, name, &users).await.unwrap_or_default().into_iter().find(|it| it.is_empty);
+    let Some(FilesAround { container, outer, mounted, .. }) = found else { return Ok(()) };
+    Err(Error::permanent(format!(
+        "{mounted} is still empty after the load, since {container} keeps its files in {outer:?}, which the next task starts \
+         without; mount {name} at exactly that path, and repeat the restore"
+    )))
+}
+
 /// Warns of the files that a backup lacks. It goes on, since many programs unpack themselves around their data at each start.
 pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str, users: &[VolumeUser]) {
     let found = find_files_around(job.machine, name, users).await.unwrap_or_default();

@@ -24,7 +24,7 @@ use super::job::{Error, Job, blocking, mebibytes};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
 use super::sizes::warn_of_tiny_dump;
-use super::space;
+use super::{image_volumes, space};
 use crate::task::TaskMeta;
 
 /// Runs its arguments, and ends its output with the number of bytes that they have not read.
@@ -91,6 +91,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         }
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
+    image_volumes::check_load_has_arrived(job.machine, name).await?;
     sync(job, name)
         .await
         .map_err(|error| in_doubt(&format!("the loaded data has not reached the disk: {}", error.text)))?;
