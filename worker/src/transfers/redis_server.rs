@@ -53,8 +53,7 @@ impl<'a> Server<'a> {
 
     /// Whether the next server with the same command reads an append-only file. `config set` does not change that.
     pub fn next_reads_log(&self) -> bool {
-        let spec = ServiceSpec { args: vec![self.container.command.clone()], ..ServiceSpec::default() };
-        redis::reads_log(&spec).unwrap_or(self.has_log)
+        redis::reads_log(&spec_with(&self.container.command)).unwrap_or(self.has_log)
     }
 
     pub fn log_paths(&self) -> LogPaths {
@@ -113,6 +112,12 @@ impl<'a> Server<'a> {
     }
 }
 
+/// Returns a spec with the command of a server's container. The entrypoint of the official images adds the program to bare options.
+fn spec_with(command: &str) -> ServiceSpec {
+    let command = command.replacen("docker-entrypoint.sh --", "redis-server --", 1);
+    ServiceSpec { args: vec![command], ..ServiceSpec::default() }
+}
+
 /// Estimates a dump. It is often far smaller than the memory, and Redis takes no more writes once a dump has failed.
 fn next_dump_bytes(last_bytes: u64, memory_bytes: u64, margin_bytes: u64) -> u64 {
     memory_bytes.min(last_bytes.saturating_mul(2).saturating_add(margin_bytes))
@@ -141,7 +146,7 @@ fn create_file_as(dir: &File, status: &Status) -> Result<(), Errno> {
 async fn with_configured_log(machine: &Machine, users: &[VolumeUser]) -> Vec<String> {
     let mut found = Vec::new();
     for user in users.iter().filter(|user| !user.command.contains('$')) {
-        let mut config = redis::Config::of(ServiceSpec { args: vec![user.command.clone()], ..ServiceSpec::default() });
+        let mut config = redis::Config::of(spec_with(&user.command));
         while let Some(path) = config.next_file() {
             config.add(machine.volumes().redis_config(&user.container_id, &path).await.as_deref());
         }
@@ -189,7 +194,19 @@ pub(super) async fn check_can_save(machine: &Machine, name: &str, users: &[Volum
 
 #[cfg(test)]
 mod tests {
-    use super::next_dump_bytes;
+    use super::*;
+
+    #[test]
+    fn the_official_entrypoint_starts_a_server_with_bare_options() {
+        for (command, log) in [
+            ("docker-entrypoint.sh --save ''", Some(false)),
+            ("tini -- docker-entrypoint.sh --appendonly yes", Some(true)),
+            ("docker-entrypoint.sh /etc/redis.conf", None),
+            ("run.sh --save ''", None),
+        ] {
+            assert_eq!(redis::reads_log(&spec_with(command)), log, "{command}");
+        }
+    }
 
     #[test]
     fn a_dump_may_have_grown_but_not_beyond_the_memory() {
