@@ -16,6 +16,9 @@ const TIME_LIMIT: Duration = Duration::from_secs(2);
 const BLOCK_BYTES: u64 = 512;
 /// A dump of PostgreSQL without any table has about half of this.
 const TINY_DUMP_BYTES: u64 = 2 << 10;
+/// With `pg_dump -Ft` it has 5 KiB, in whole blocks.
+const TINY_TAR_BYTES: u64 = 6 << 10;
+const TAR_BLOCK_BYTES: u64 = 512;
 const FILLED_VOLUME_BYTES: u64 = 1 << 20;
 
 /// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
@@ -45,7 +48,7 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
 
 /// Warns of a dump that is too small for the data of its volume. Nothing else judges a dump that was wrong from the first one on.
 pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64) {
-    if dump_bytes > TINY_DUMP_BYTES {
+    if !is_tiny(dump_bytes) {
         return;
     }
     let Ok(Some(dir)) = job.machine.files_of(name).await else { return };
@@ -57,6 +60,10 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
             FILLED_VOLUME_BYTES >> 20
         ));
     }
+}
+
+const fn is_tiny(dump_bytes: u64) -> bool {
+    dump_bytes <= if dump_bytes.is_multiple_of(TAR_BLOCK_BYTES) { TINY_TAR_BYTES } else { TINY_DUMP_BYTES }
 }
 
 #[derive(Default)]
@@ -104,6 +111,11 @@ fn examine(root: PathBuf, deadline: Instant, enough_bytes: u64) -> Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tar_archive_is_larger_than_other_dumps_without_a_table() {
+        assert_eq!([900, 3_000, 5_120, 7_168].map(is_tiny), [true, false, true, false]);
+    }
 
     #[test]
     fn a_volume_is_known_to_be_filled_before_all_files_are_counted() {
