@@ -96,6 +96,7 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
         new_volume: new_name.unwrap_or_default(),
         volume: name.clone(),
     };
+    check_directories_agree(context, &request, &row, &volumes).await?;
     let ways_to_a_task = missing_task::hint(target_of(&request), &volumes);
     let (is_load, target) = (!request.load_command.is_empty(), target_of(&request).clone());
     let started = start(context, request, &volumes).await.map_err(|failure| {
@@ -107,6 +108,24 @@ pub async fn restore(context: &CommandContext, args: RestoreArgs) -> Result<(), 
     })?;
     set_aside::warn_of_return(&context.client, &volumes, &target).await;
     Ok(())
+}
+
+/// Each node may have its own directory of that name. If the managers know the last backup, the target notices that it lacks that.
+async fn check_directories_agree(
+    context: &CommandContext,
+    request: &RestoreVolumeRequest,
+    row: &VolumeBackups,
+    volumes: &[Volume],
+) -> Result<(), Failure> {
+    let name = &request.volume;
+    let Some(store) = request.store.as_ref().filter(|store| store.repository.starts_with('/')) else { return Ok(()) };
+    let has_home = volumes.iter().any(|copy| copy.name == *name && !copy.is_spare && copy.node_state == "ready");
+    if has_home || !row.last_snapshot.is_empty() || !request.snapshot.is_empty() || !request.load_command.is_empty() {
+        return Ok(());
+    }
+    // The restore itself explains a store that no node can read.
+    let Ok(listings) = stores::read(&context.client, name, None, store.clone()).await else { return Ok(()) };
+    listings.check_target_has_newest(name, &request.node)
 }
 
 /// The dump that a user has asked for.

@@ -63,6 +63,24 @@ impl Listings {
         backups
     }
 
+    /// Refuses a restore whose node may have only older backups than another one. An empty `target` is the managers' choice.
+    pub(super) fn check_target_has_newest(&self, name: &str, target: &str) -> Result<(), Failure> {
+        let Some(newest) = self.backups().pop() else { return Ok(()) };
+        let may_be_target = |node: &Node| target.is_empty() || node.name == target || node.id.starts_with(target);
+        // A node without any backup fails by itself.
+        let is_behind = |own: &[Backup]| !own.is_empty() && own.iter().all(|it| it.id != newest.id);
+        let Some((behind, _)) = self.by_node.iter().find(|(node, own)| may_be_target(node) && is_behind(own)) else {
+            return Ok(());
+        };
+        let (having, _) = self.nodes_by_backup(&newest.id);
+        let home = &having[0].name;
+        let text = format!(
+            "the newest backup of {name}, {:.8}, is in the directory of {home}, and {} has only older ones",
+            newest.id, behind.name
+        );
+        Err(Failure::failed(text).with_hint(format!("use `--to {home}`, or choose an older one with --backup")))
+    }
+
     /// Returns the nodes that have listed a backup, and those that have not.
     pub(super) fn nodes_by_backup(&self, id: &str) -> (Vec<&Node>, Vec<&Node>) {
         let nodes = |has_it: bool| {
@@ -133,6 +151,8 @@ mod tests {
         };
         let listings = Listings { by_node: vec![listing("a", &[1, 3]), listing("b", &[1, 2])], ..Listings::default() };
         assert_eq!(Vec::from_iter(listings.backups().into_iter().map(|it| it.id)), ["1", "2", "3"]);
+        let is_allowed = |target| listings.check_target_has_newest("data", target).is_ok();
+        assert_eq!(["", "a", "b"].map(is_allowed), [false, true, false]);
         let (having, lacking) = listings.nodes_by_backup("3");
         assert_eq!(
             [having, lacking].map(|nodes| Vec::from_iter(nodes.iter().map(|it| it.name.as_str()))),
