@@ -41,6 +41,7 @@ mod restore;
 mod retention;
 mod sizes;
 mod source;
+mod source_client;
 mod space;
 mod spool;
 mod staging;

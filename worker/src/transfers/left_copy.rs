@@ -11,7 +11,7 @@ use goat_proto::v1::{DirectoryRights, LeftCopy, LeftMount, LeftTask, TransferOrd
 use tonic::Status;
 
 use super::job::{Error, Job, blocking};
-use super::{host_names, image_volumes, receive};
+use super::{host_names, image_volumes, source_client};
 use crate::runtime::{ContainerMount, MountSource};
 
 /// Time limit for the answer. A broken node is a reason for such a transfer, so that goes on without one.
@@ -26,7 +26,7 @@ pub(super) async fn ask(job: &Job<'_>, order: &TransferOrder, name: &str) -> Res
     if order.left_address.is_empty() {
         return Ok(LeftCopy::default());
     }
-    let mut client = receive::connect(job, &order.left_address)?;
+    let mut client = source_client::connect(job, &order.left_address)?;
     let selection = VolumeSelection { transfer_id: order.id.clone(), volume: name.into(), is_final: false };
     let call = async { client.describe(selection).await?.into_inner().message().await };
     let answer = tokio::time::timeout(TIMEOUT, call).await;

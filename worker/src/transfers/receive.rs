@@ -6,35 +6,26 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use goat_core::model::transfer::TransferPhase;
-use goat_proto::v1::volume_source_client::VolumeSourceClient;
 use goat_proto::v1::{FileParts, FileRange, ReadRequest, ReceiveOrder, TransferOrder, TreeEntry, VolumeSelection};
 use goat_tree_copy::{MAX_ENTRIES, Pass, Receiver, Tree, Writers};
 use prost::Message;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
 
 use super::job::{Error, Job, blocking, life_of, log_step};
 use super::source::{PERMANENT, REQUEST_BYTES};
+use super::source_client::{Client, connect};
 use super::staging::{self, Staged};
 use super::{mapped_owners, redis_files, space};
 use crate::resources::disk::DiskSpace;
 
-/// Bytes that may be on their way.
-const WINDOW_BYTES: u32 = 8 << 20;
-const FRAME_BYTES: u32 = 256 << 10;
-const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// Time limit for one message. The first one may wait for a sync of the sender's disk.
 const STALL: Duration = Duration::from_secs(120);
-/// Time after which a sender that does not answer pings counts as gone.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_PASSES: u32 = 5;
 /// After a pass that is this short, the tasks are stopped for the last one.
 const SHORT_PASS: Duration = Duration::from_secs(1);
 const QUEUE: usize = 8;
-
-pub(super) type Client = VolumeSourceClient<Channel>;
 
 /// The known content of the files in the staging volume, by the numbers of the volumes.
 #[derive(Debug, Default)]
@@ -48,18 +39,6 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, E
         text: format!("the source: {}", status.message()),
         is_permanent: status.code() == PERMANENT,
     })
-}
-
-pub(super) fn connect(job: &Job<'_>, address: &str) -> Result<Client, Error> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"));
-    let endpoint = endpoint
-        .map_err(|error| Error::permanent(format!("the address {address:?} of the source: {error}")))?
-        .initial_stream_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES)
-        .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_INTERVAL);
-    Ok(Client::new(job.machine.peers.channel(&endpoint)).max_decoding_message_size(MAX_MESSAGE_BYTES))
 }
 
 impl VolumeReceiver {

@@ -4,7 +4,7 @@ use goat_core::model::transfer::{Transfer, TransferPhase, TransferWork};
 use goat_core::model::{Node, NodeState};
 use goat_core::state::State;
 
-/// Returns the node of that copy, if it is to be asked now.
+/// Returns the node of that copy, if the target must ask it now.
 pub(super) fn node_to_ask<'a>(state: &'a State, row: &Transfer) -> Option<&'a Node> {
     let replaces_files = matches!(row.work, TransferWork::Restore { .. } | TransferWork::Import { .. });
     if !replaces_files || row.phase != TransferPhase::Preparing {
