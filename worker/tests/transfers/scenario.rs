@@ -137,7 +137,7 @@ impl Scenario {
             }],
         };
         if self.kind == Kind::Move {
-            sender.set_orders(orders(Work::Send(SendOrder::default())));
+            sender.set_orders(orders(Work::Send(SendOrder { receiver_id: "target".into(), ..SendOrder::default() })));
             let source = ReceiveOrder { sender_address: address.into(), ..ReceiveOrder::default() };
             receiver.set_orders(orders(Work::Receive(source)));
         } else {
