@@ -61,7 +61,7 @@ struct FilesAround {
 
 /// Fails if one of the users writes around its empty mount. A move or a backup would lose those files only to copy nothing.
 pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
-    let found = find_files_around(machine, name, users).await?.into_iter().find(|it| it.is_empty);
+    let found = find_bypass(machine, name, users).await?;
     let Some(FilesAround { container, outer, mounted, .. }) = found else { return Ok(()) };
     Err(Error::permanent(format!(
         "{mounted} is empty, and {container} keeps files in {outer:?}, which the next task starts without; save them with \
@@ -72,8 +72,7 @@ pub(super) async fn check_is_not_bypassed(machine: &Machine, name: &str, users: 
 /// Warns of the same. A restore or an import goes on, since a correct mount is often empty before it.
 pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str, users: &[VolumeUser]) {
     // Files that cannot be read must not prevent a restore.
-    let found = find_files_around(job.machine, name, users).await.unwrap_or_default();
-    if let Some(FilesAround { container, outer, mounted, .. }) = found.iter().find(|it| it.is_empty) {
+    if let Ok(Some(FilesAround { container, outer, mounted, .. })) = find_bypass(job.machine, name, users).await {
         job.warn(&format!(
             "{mounted} was empty, and the next task starts without the files that {container} wrote in {outer:?}; check that \
              {name} is mounted where the program reads its data"
@@ -85,7 +84,7 @@ pub(super) async fn warn_of_bypass(job: &Job<'_>, name: &str, users: &[VolumeUse
 pub(super) async fn check_load_has_arrived(machine: &Machine, name: &str) -> Result<(), Error> {
     // Files that cannot be read say nothing against the load.
     let users = machine.volumes().users_of(name).await.unwrap_or_default();
-    let found = find_files_around(machine, name, &users).await.unwrap_or_default().into_iter().find(|it| it.is_empty);
+    let found = find_bypass(machine, name, &users).await.unwrap_or_default();
     let Some(FilesAround { container, outer, mounted, .. }) = found else { return Ok(()) };
     Err(Error::permanent(format!(
         "{mounted} is still empty after the load, since {container} keeps its files in {outer:?}, which the next task starts \
@@ -102,6 +101,11 @@ pub(super) async fn warn_of_files_around(job: &Job<'_>, name: &str, users: &[Vol
              matter, mount a named volume at exactly that path"
         ));
     }
+}
+
+/// Returns a task that writes around a mount which is empty.
+async fn find_bypass(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Option<FilesAround>, Error> {
+    Ok(find_files_around(machine, name, users).await?.into_iter().find(|it| it.is_empty))
 }
 
 async fn find_files_around(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<Vec<FilesAround>, Error> {

@@ -58,6 +58,10 @@ fn status(error: impl Into<Error>) -> Status {
     Status::new(if is_permanent { PERMANENT } else { tonic::Code::Unavailable }, text)
 }
 
+fn no_order() -> Status {
+    Status::unavailable("it has no such order from the leader")
+}
+
 /// A cluster without TLS cannot tell its nodes apart.
 fn is_node(caller: &Caller, id: &str) -> bool {
     let has_id = caller.subject.as_ref().is_some_and(|it| it.role == Role::Worker && it.id == id);
@@ -108,7 +112,6 @@ impl Source {
         caller: Option<Caller>,
         selection: &VolumeSelection,
     ) -> Result<(Tree, HashMap<String, String>), Status> {
-        let no_order = || Status::unavailable("it has no such order from the leader");
         if !self.may_read(caller.as_ref(), selection) {
             return Err(no_order());
         }
@@ -186,7 +189,6 @@ impl Source {
     }
 
     async fn left_copy(self, request: Request<VolumeSelection>) -> Result<LeftCopy, Status> {
-        let no_order = || Status::unavailable("it has no such order from the leader");
         let selection = request.get_ref();
         let id = selection.transfer_id.parse().map_err(|_| no_order())?;
         // The caller may have got its own order first.
