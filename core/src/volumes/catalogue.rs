@@ -94,8 +94,15 @@ impl Catalogue {
         let mut good: [Option<&StoredBackup>; 2] = [None; 2];
         // The measure of the last backup, if that is small.
         let mut larger: Option<&StoredBackup> = None;
+        let mut has_cluster_begun = false;
         for other in self.0.iter().filter(|other| other.is_in_series_of(backup)) {
             let measure = &mut good[usize::from(other.is_dump)];
+            has_cluster_begun |= other.cluster == backup.cluster;
+            // A rehearsal may go on with less data, which says nothing about that of this cluster.
+            let raises_measure = measure.is_none_or(|good| other.size_bytes > good.size_bytes);
+            if has_cluster_begun && other.cluster != backup.cluster && !raises_measure {
+                continue;
+            }
             let has_shrunk = match (other.size_bytes, measure.and_then(|good| good.size_bytes)) {
                 (Some(own), Some(earlier)) if larger == *measure => is_still_smaller(own, earlier),
                 (Some(own), Some(earlier)) => is_far_smaller(own, earlier),

@@ -87,6 +87,17 @@ fn small_backups_displace_none_and_are_restored_only_by_their_id() {
 }
 
 #[test]
+fn a_rehearsal_with_less_data_lowers_no_measure_of_the_first_cluster() {
+    let full = backup("2027-01-01T01", 100);
+    let rehearsed = StoredBackup { cluster: "other".into(), is_confirmed: true, ..backup("2027-01-01T02", 10) };
+    let emptied = backup("2027-01-01T03", 10);
+    assert_eq!(kept(&[full.clone(), rehearsed.clone(), emptied.clone()], last(1)).len(), 3);
+    // A cluster that takes over begins with the last word of the one before it.
+    let successor = StoredBackup { cluster: "third".into(), ..emptied };
+    assert_eq!(Catalogue(vec![full, rehearsed, successor.clone()]).larger_before(&successor), None);
+}
+
+#[test]
 fn the_warning_about_a_small_backup_has_only_sizes_that_explain_it() {
     assert!(shrunk_text("data", 10, 100).contains("has 10 B, and an earlier one 100 B"));
     assert!(shrunk_text("data", 500, 100).contains("follows one that is far smaller"));
