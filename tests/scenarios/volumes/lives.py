@@ -482,6 +482,17 @@ def test_a_first_dump_without_the_data_is_named(cluster: Cluster, directory: Pat
     assert "has only" not in back_up(cluster, *DUMP) + cluster.attempt("volume", "backups", "data").stderr
 
 
+@pytest.mark.full
+def test_a_tar_dump_without_a_table_is_named_in_its_backup_and_its_load(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "row\n" * 500_000)
+    dump = "sh -c 'printf toc.dat; head -c 5113 /dev/zero'"
+    assert "only 5120 bytes" in back_up(cluster, "--dump", dump, *store_flags(directory))
+    loaded = cluster.attempt("volume", "restore", "data", "--force", "--monitor", "0", "--load", "sh -c 'cat >/data/loaded'")
+    assert loaded.returncode == 0, loaded.stderr
+    expect(loaded.stderr, "only 5120 bytes")
+    assert (cluster.files("data") / "loaded").read_bytes() == b"toc.dat".ljust(5120, b"\0")
+
+
 def test_a_load_that_fails_at_once_does_not_wait_for_the_rest_of_its_dump(cluster: Cluster, directory: Path) -> None:
     create_database(cluster, "row\n" * 5_000_000)
     back_up(cluster, *DUMP, *store_flags(directory))

@@ -122,7 +122,7 @@ pub(super) async fn run(
     if is_empty_mongo_archive(&first) {
         job.warn("the archive of mongodump has no collection; check the names after --db and --collection");
     } else {
-        warn_of_tiny_dump(job, name, dump_bytes).await;
+        warn_of_tiny_dump(job, name, &first, dump_bytes).await;
     }
     // The mark has shown that the end has arrived.
     if !has_mark {

@@ -23,7 +23,7 @@ use super::entrypoint::initialized_task;
 use super::job::{Error, Job, blocking, mebibytes};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
-use super::sizes::warn_of_tiny_dump;
+use super::sizes::{START_OF_POSTGRES_TAR, TAR_BLOCK_BYTES, warn_of_tiny_dump};
 use super::{image_volumes, space};
 use crate::task::TaskMeta;
 
@@ -32,7 +32,6 @@ const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)"
 const COUNT_PREFIX: &str = "goat-unread ";
 const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
 const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01";
-const TAR_HEADER_BYTES: u64 = 512;
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 /// Time to write that padding after the end of the command.
@@ -50,8 +49,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     if started.exists() {
         return Err(in_doubt("the load command was interrupted"));
     }
-    let dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
-    warn_of_tiny_dump(job, name, dump.metadata().await?.len()).await;
+    let mut dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
+    warn_of_tiny_dump(job, name, &first_block(&mut dump).await?, dump.metadata().await?.len()).await;
     let task = initialized_task(job, order).await?;
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
     let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {
@@ -191,13 +190,19 @@ fn reads_one_archive(command_line: &str) -> bool {
     matches!(&calls[..], [call] if is_pg_restore(call)) && !command_line.contains("cat >")
 }
 
+/// Leaves the file at its beginning.
+async fn first_block(dump: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
+    let mut block = Vec::new();
+    dump.rewind().await?;
+    (&mut *dump).take(TAR_BLOCK_BYTES).read_to_end(&mut block).await?;
+    dump.rewind().await?;
+    Ok(block)
+}
+
 /// Whether another archive begins in the part of a dump that may pass for padding, or that a program reads ahead.
 async fn ends_with_further_archive(dump: &mut tokio::fs::File, dump_bytes: u64) -> std::io::Result<bool> {
-    let mut start = Vec::new();
-    dump.rewind().await?;
-    (&mut *dump).take(TAR_HEADER_BYTES).read_to_end(&mut start).await?;
     // An archive of `pg_dump -Ft` has its mark after the header of its first file.
-    let first_mark = if start.starts_with(b"toc.dat\0") { TAR_HEADER_BYTES } else { 0 };
+    let first_mark = if first_block(dump).await?.starts_with(START_OF_POSTGRES_TAR) { TAR_BLOCK_BYTES } else { 0 };
     dump.seek(SeekFrom::Start(dump_bytes.saturating_sub(2 * MAX_UNREAD_BYTES).max(first_mark + 1))).await?;
     let mut end = Vec::new();
     dump.read_to_end(&mut end).await?;

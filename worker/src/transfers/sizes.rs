@@ -18,7 +18,9 @@ const BLOCK_BYTES: u64 = 512;
 const TINY_DUMP_BYTES: u64 = 2 << 10;
 /// With `pg_dump -Ft` it has 5 KiB, in whole blocks.
 const TINY_TAR_BYTES: u64 = 6 << 10;
-const TAR_BLOCK_BYTES: u64 = 512;
+pub(super) const TAR_BLOCK_BYTES: u64 = 512;
+/// The name of the first file in an archive of `pg_dump -Ft`.
+pub(super) const START_OF_POSTGRES_TAR: &[u8] = b"toc.dat\0";
 const FILLED_VOLUME_BYTES: u64 = 1 << 20;
 
 /// Returns the sizes of the volumes that were measured in time. Each may take half of the time that is left, so that a large one
@@ -47,8 +49,8 @@ pub(super) async fn measure(machine: &Machine, names: &[String]) -> Result<Volum
 }
 
 /// Warns of a dump that is too small for the data of its volume. Nothing else judges a dump that was wrong from the first one on.
-pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64) {
-    if !is_tiny(dump_bytes) {
+pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, beginning: &[u8], dump_bytes: u64) {
+    if !is_tiny(beginning, dump_bytes) {
         return;
     }
     let Ok(Some(dir)) = job.machine.files_of(name).await else { return };
@@ -62,8 +64,10 @@ pub(super) async fn warn_of_tiny_dump(job: &Job<'_>, name: &str, dump_bytes: u64
     }
 }
 
-const fn is_tiny(dump_bytes: u64) -> bool {
-    dump_bytes <= if dump_bytes.is_multiple_of(TAR_BLOCK_BYTES) { TINY_TAR_BYTES } else { TINY_DUMP_BYTES }
+/// `beginning` may be that of the content of a compressed dump, which then has no whole blocks.
+fn is_tiny(beginning: &[u8], dump_bytes: u64) -> bool {
+    let is_tar = beginning.starts_with(START_OF_POSTGRES_TAR) && dump_bytes.is_multiple_of(TAR_BLOCK_BYTES);
+    dump_bytes <= if is_tar { TINY_TAR_BYTES } else { TINY_DUMP_BYTES }
 }
 
 #[derive(Default)]
@@ -114,7 +118,9 @@ mod tests {
 
     #[test]
     fn a_tar_archive_is_larger_than_other_dumps_without_a_table() {
-        assert_eq!([900, 3_000, 5_120, 7_168].map(is_tiny), [true, false, true, false]);
+        let sizes = [900, 3_000, 5_120, 7_168];
+        assert_eq!(sizes.map(|bytes| is_tiny(START_OF_POSTGRES_TAR, bytes)), [true, false, true, false]);
+        assert_eq!(sizes.map(|bytes| is_tiny(b"SQLite format 3", bytes)), [true, false, false, false]);
     }
 
     #[test]
