@@ -74,3 +74,18 @@ def test_a_new_volume_of_root_with_the_files_of_a_user_gets_a_warning(cluster: C
     imported = cluster.attempt("volume", "import", "data", archive_without_root(directory), "--to", "w1")
     assert imported.returncode == 0, imported.stderr
     expect(imported.stderr, f"--owner {USER}:{USER}")
+
+
+@pytest.mark.full
+def test_a_node_that_the_target_cannot_reach_holds_up_no_import(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", ":", "--mount", "data:/data")
+    source = cluster.node_of("data")
+    cluster.testcluster("cut", source, other_than(source))
+    try:
+        imported = cluster.attempt("volume", "import", "data", archive_without_root(directory), *elsewhere(cluster))
+    finally:
+        cluster.testcluster("heal")
+    assert imported.returncode == 0, imported.stderr
+    expect(imported.stderr, "the node that has data could not tell")
+    assert cluster.node_of("data") == other_than(source)
+    assert cluster.goatctl("exec", "db.1", "cat", "/data/db") == "imported"

@@ -26,14 +26,14 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path, left
     let mut containers = Vec::new();
     if let Some(present) = volumes.find_volume(name).await?.and_then(|volume| volume.dir) {
         for user in volumes.users_of(name).await? {
-            containers.push((volumes.mounts_of(&user.container_id, name, &present).await?, present.clone()));
+            containers.push((volumes.mounts_of(&user.container_id, name, &present).await?, Some(present.clone())));
         }
     }
-    containers.extend(left.tasks.iter().map(|task| (left_copy::mounts_of(task), dir.with_extension("absent"))));
+    containers.extend(left.tasks.iter().map(|task| (left_copy::mounts_of(task), None)));
     for (mounts, present) in containers {
         let (volume, dir) = (name.to_owned(), dir.to_owned());
         // Other mounts may be on a server that hangs.
-        let added = tokio::task::spawn_blocking(move || add_all(&volume, &mounts, &present, &dir));
+        let added = tokio::task::spawn_blocking(move || add_all(&volume, &mounts, present.as_deref(), &dir));
         for path in added.await.map_err(io::Error::other)?? {
             job.warn(&format!(
                 "the new files of {name} get an empty {}, since a task has a mount or its working directory there",
@@ -45,7 +45,7 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path, left
 }
 
 /// Returns the mount points that were added to `dir`. Blocks.
-fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) -> Result<Vec<PathBuf>, Error> {
+fn add_all(name: &str, mounts: &[ContainerMount], present: Option<&Path>, dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let refusal = |problem: String, mount: &ContainerMount, remedy: &str| {
         let target = mount.target.display();
         let what = if mount.source == MountSource::WorkingDirectory { "working directory" } else { "mount" };
@@ -60,14 +60,14 @@ fn add_all(name: &str, mounts: &[ContainerMount], present: &Path, dir: &Path) ->
             return Err(refusal(problem, mount, "correct the link"));
         };
         let Some(new) = new else { continue };
-        let old = MountPoint::of(mount, mounts, present).ok().flatten();
+        let old = present.and_then(|present| MountPoint::of(mount, mounts, present).ok()?);
         if old.as_ref() == Some(&new) {
             continue;
         }
         let original = old.map(|old| old.root.join(old.path)).filter(|path| path.symlink_metadata().is_ok());
         let is_dir = match (&original, &mount.source) {
             (Some(path), _) | (None, MountSource::OnNode(path)) => !path.is_file(),
-            (None, MountSource::Own(part)) => !present.join(part).is_file(),
+            (None, MountSource::Own(part)) => !present.is_some_and(|present| present.join(part).is_file()),
             (None, MountSource::OnOtherNode { is_file }) => !is_file,
             (None, MountSource::Memory | MountSource::WorkingDirectory) => true,
         };
