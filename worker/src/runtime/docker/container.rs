@@ -2,6 +2,7 @@
 
 mod agent_mounts;
 pub(super) mod create;
+mod dry_start;
 pub(crate) mod fence;
 pub(super) mod fill;
 pub(super) mod followers;
@@ -14,6 +15,7 @@ pub(super) mod log_server;
 mod permit;
 mod ports;
 pub(super) mod redis_log;
+mod rehearsal;
 mod resolver;
 pub(super) mod resume;
 pub(super) mod seeds;

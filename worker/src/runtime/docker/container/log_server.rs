@@ -1,12 +1,9 @@
 //! Checks that a log driver works on this node before a running task is given up. Docker connects to a log server only at a start.
 
-use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig};
-use bollard::query_parameters as query;
+use bollard::models::{HostConfig, HostConfigLogConfig};
 
-use super::{inspect, labels};
+use super::{dry_start, inspect};
 use crate::runtime::Error;
-use crate::runtime::docker::daemon::error::DockerError;
-use crate::runtime::docker::daemon::timeouts::{self, with_timeout};
 use crate::runtime::docker::{DockerRuntime, options};
 use crate::task::{StartRequest, TaskMeta};
 
@@ -32,7 +29,7 @@ pub(crate) async fn check_running(runtime: &DockerRuntime, meta: &TaskMeta) -> R
     try_driver(runtime, &format!("goat-log-{}-{}", runtime.node, meta.task), image, config).await
 }
 
-/// Starts a container without a program. Docker starts the log driver first, so its error tells which of both has failed.
+/// Docker starts the log driver before the container, so its error tells which of both has failed.
 async fn try_driver(
     runtime: &DockerRuntime,
     name: &str,
@@ -42,28 +39,7 @@ async fn try_driver(
     if !config.typ.as_deref().is_some_and(|driver| DRIVERS.contains(&driver)) {
         return Ok(());
     }
-    let body = ContainerCreateBody {
-        image: Some(image),
-        entrypoint: Some(vec!["/goat-no-such-program".into()]),
-        labels: Some([(labels::NODE.into(), runtime.node.to_string())].into()),
-        host_config: Some(HostConfig {
-            log_config: Some(config),
-            network_mode: Some("none".into()),
-            ..HostConfig::default()
-        }),
-        ..ContainerCreateBody::default()
-    };
-    // An interrupted check has left its container.
-    runtime.free_name(name).await?;
-    let client = runtime.client()?;
-    let create =
-        client.create_container(Some(query::CreateContainerOptionsBuilder::default().name(name).build()), body);
-    let created = with_timeout(timeouts::START, create).await.map_err(DockerError::into_helper_error)?;
-    let started =
-        with_timeout(timeouts::START, client.start_container(&created.id, None::<query::StartContainerOptions>)).await;
-    runtime.remove_by_name(&created.id).await?;
-    match started {
-        Err(DockerError::Response { message, .. }) if !message.contains(DRIVER_FAILURE) => Ok(()),
-        started => started.map(drop).map_err(DockerError::into_start_error),
-    }
+    let host = HostConfig { log_config: Some(config), ..HostConfig::default() };
+    let obstacle = dry_start::find_obstacle(runtime, name, &image, host).await?;
+    obstacle.filter(|it| it.contains(DRIVER_FAILURE)).map(dry_start::start_error).map_or(Ok(()), Err)
 }
