@@ -42,6 +42,13 @@ pub(crate) const TRANSFER_VARIABLE: &str = "GOAT_TRANSFER_COMMAND";
 
 /// In the name of each volume into which `apply` sends files.
 pub(crate) const COPY_INFIX: &str = "__copy.";
+/// In the name of the volume of a project's directory that had no files.
+const DATA_INFIX: &str = "__data.";
+
+/// Whether a volume stands for a directory of a project.
+pub(crate) fn is_project_directory(volume: &str) -> bool {
+    volume.contains(COPY_INFIX) || volume.contains(DATA_INFIX)
+}
 
 /// Why an operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,5 @@
 //! Adds the mount points that running tasks need to the new files of a restore or an import. Docker cannot create one in a read-only
-//! volume. Replaces no file, and refuses those that are in the way.
+//! volume. Replaces no file, and refuses those that are in the way. Also finds those that a present volume has lost.
 
 mod mount_point;
 
@@ -12,9 +12,9 @@ use goat_proto::v1::LeftCopy;
 
 use self::mount_point::MountPoint;
 use super::file_search::has_entries;
-use super::job::{Error, Job};
+use super::job::{Error, Job, Machine, blocking};
 use super::left_copy;
-use crate::runtime::{ContainerMount, MountSource};
+use crate::runtime::{ContainerMount, MountSource, VolumeUser, is_project_directory};
 
 pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path, left: &LeftCopy) -> Result<(), Error> {
     // With any entry, Docker would not fill the volume from an image, and a database may refuse to start in it.
@@ -42,6 +42,38 @@ pub(super) async fn add_mount_points(job: &Job<'_>, name: &str, dir: &Path, left
         }
     }
     Ok(())
+}
+
+/// Fails if a task could not start again, since another one has deleted a mount point in a volume that it only reads.
+pub(super) async fn check_are_present(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
+    // The start of a task adds them there.
+    if is_project_directory(name) {
+        return Ok(());
+    }
+    let Some(dir) = machine.files_of(name).await? else { return Ok(()) };
+    // Docker 20.10 can deadlock over the inspection of a paused container.
+    for user in users.iter().filter(|user| user.task.is_some() && !user.is_paused) {
+        let mounts = machine.volumes().mounts_of(&user.container_id, name, &dir).await?;
+        let dir = dir.clone();
+        if let Some((path, target)) = blocking(move || Ok(find_missing(&mounts, &dir))).await? {
+            return Err(Error::permanent(format!(
+                "{name} lacks {path:?}, where {} has a mount or its working directory at {target:?}; Docker cannot create that in a \
+                 read-only volume, so the task could not start again; let a writer of {name} create it, or remove that mount",
+                user.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a missing mount point in the read-only parts of `dir`, and the target of its mount. Blocks.
+fn find_missing(mounts: &[ContainerMount], dir: &Path) -> Option<(PathBuf, PathBuf)> {
+    // Other mounts may be on a server that hangs.
+    mounts.iter().find(|it| it.is_read_only && matches!(it.source, MountSource::Own(_)))?;
+    mounts.iter().find_map(|mount| {
+        let point = MountPoint::of(mount, mounts, dir).ok()?.filter(|it| it.root == dir && it.is_read_only)?;
+        metadata(&dir.join(&point.path)).ok()?.is_none().then(|| (point.path, mount.target.clone()))
+    })
 }
 
 /// Returns the mount points that were added to `dir`. Blocks.

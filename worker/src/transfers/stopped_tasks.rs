@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use goat_proto::v1::TransferOrder;
 
 use super::job::{Error, Job, Machine};
-use super::{entrypoint, host_names, image_volumes, omissions, redis_server, unsaved_keys};
+use super::{entrypoint, host_names, image_volumes, inner_mounts, omissions, redis_server, unsaved_keys};
 use crate::runtime::VolumeUser;
 
 /// Fails if the stop for a move or a backup would lose data. Records the dumps of Redis that the stop should replace.
@@ -40,11 +40,12 @@ pub(super) async fn check_before_replacement(job: &Job<'_>, order: &TransferOrde
     Ok(())
 }
 
-/// Fails if the data of a volume depends on the name, the files or the memory of a present container.
+/// Fails if the data of a volume depends on the name, the files or the memory of a present container, or the next one could not mount it.
 async fn check_survives_container(machine: &Machine, name: &str, users: &[VolumeUser]) -> Result<(), Error> {
     entrypoint::check_is_initialized(users).await?;
     host_names::check(machine, name, users).await?;
     redis_server::check_can_save(machine, name, users).await?;
+    inner_mounts::check_are_present(machine, name, users).await?;
     omissions::check_links(machine, name, users).await
 }
 

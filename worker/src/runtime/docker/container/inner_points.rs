@@ -13,11 +13,9 @@ use tracing::{debug, info};
 
 use super::volume_access::is_inside;
 use crate::runtime::docker::{DockerRuntime, mounted_paths, volumes};
-use crate::runtime::{COPY_INFIX, Error, VolumeData};
+use crate::runtime::{Error, VolumeData, is_project_directory};
 use crate::task::{StartRequest, files};
 
-/// In the name of the volume of a project's directory that had no files.
-const DATA_INFIX: &str = "__data.";
 /// The depth of a directory that can have been made for one mount point.
 const MAX_DEPTH: usize = 8;
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC).union(OFlags::DIRECTORY);
@@ -37,7 +35,7 @@ pub(crate) async fn prepare(runtime: &DockerRuntime, request: &StartRequest) -> 
         let Some(dir) = runtime.find_volume(&volume).await?.and_then(|found| found.dir) else { continue };
         if is_read_only {
             // Only the volume of a project's directory stands for files that Compose would have had.
-            if (volume.contains(COPY_INFIX) || volume.contains(DATA_INFIX))
+            if is_project_directory(&volume)
                 && let Err(error) = create(&dir, &path, is_dir)
             {
                 debug!(volume, ?path, %error, "no mount point was created");
