@@ -99,13 +99,21 @@ pub(super) async fn follow(
         sent_files::report_displaced(client, &transfer.volumes[0]).await;
     }
     let with_result = |failure: Failure| {
-        let hint = match &failure.hint {
-            Some(remedy) if failure.exit == Exit::TasksFail => format!("{done}; {remedy}"),
-            _ => done,
-        };
-        failure.with_hint(hint)
+        let remedy = failure.hint.clone().filter(|_| failure.exit == Exit::TasksFail);
+        failure.with_hint(Vec::from_iter([Some(done), remedy, way_back(&transfer)].into_iter().flatten()).join("; "))
     };
     Ok((running.map_err(with_result)?, transfer))
+}
+
+/// Returns the remedy for tasks that do not run on the target of a move.
+fn way_back(transfer: &Transfer) -> Option<String> {
+    let Transfer { kind, volumes, node, from_node, .. } = transfer;
+    (kind == TransferKind::Move.as_str()).then(|| {
+        format!(
+            "if the tasks cannot run on {node}, go back with `goatctl volume move {} --to {from_node}`, which needs --force",
+            volumes.join(" ")
+        )
+    })
 }
 
 fn replaces_data(transfer: &Transfer) -> bool {
@@ -370,7 +378,10 @@ pub async fn move_volumes_off(context: &CommandContext, node: &str, flags: &Conv
         let hint = format!("{node} was not drained; once the cause is gone, repeat the command to continue");
         let options = format!("{hint}; for a move with other options, first run `goatctl volume move NAME`");
         let started = start.await.map_err(|failure| failure.with_hint(options))?;
-        let (outcome, transfer) = follow(context, started, flags).await.map_err(|failure| failure.with_hint(&hint))?;
+        let (outcome, transfer) = follow(context, started, flags).await.map_err(|failure| match &failure.hint {
+            Some(result) if failure.exit == Exit::TasksFail => failure.clone().with_hint(format!("{result}; {hint}")),
+            _ => failure.with_hint(&hint),
+        })?;
         if outcome == WaitOutcome::Detached {
             return Err(Failure::failed("interrupted before all volumes were moved").with_hint(hint));
         }
