@@ -111,6 +111,27 @@ def test_a_store_behind_a_link_stays_until_a_user_gives_it_up(cluster: Cluster, 
     cluster.goatctl("volume", "rm", "data")
 
 
+@pytest.mark.parametrize("program", ["tar", "sh -c"])
+def test_a_load_that_unpacks_its_dump_elsewhere_is_noticed(cluster: Cluster, directory: Path, program: str) -> None:
+    create_database(cluster)
+    cluster.goatctl(*backup(directory, "--dump", "tar -c /data", "--load", "tar -x -C /"))
+    (cluster.files("data") / "db").unlink()
+    restore = ["volume", "restore", "data", "--force", "--monitor", "0"]
+    loaded = cluster.attempt(*restore, "--load", "tar -x -C /bin" if program == "tar" else "sh -c 'tar -x -C /bin'")
+    assert (loaded.returncode == 0) == (program != "tar"), loaded.stderr
+    expect(loaded.stderr, "changed no file in data")
+    assert "changed no file" not in cluster.attempt(*restore).stderr
+    assert rows_of(cluster) == "rows"
+
+
+@pytest.mark.full
+def test_a_load_of_the_first_of_two_archives_has_failed(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster)
+    (cluster.files("data") / "uploads").write_text("films")
+    cluster.goatctl(*backup(directory, "--dump", "sh -c 'tar -C /data -c db && tar -C /data -c uploads'", "--load", "tar -C /data -x"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), "several archives of tar")
+
+
 def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluster, directory: Path) -> None:
     create_database(cluster)
     cluster.goatctl(*backup(directory, *DUMP, "--keep-last", 1))

@@ -2,10 +2,11 @@
 //!
 //! Docker takes all input whether or not the command reads it. If the image has `sh` and `wc`, these count what the command has left.
 
+mod archives;
+mod changes;
 mod open_files;
 mod redis;
 
-use std::io::SeekFrom;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::pin::pin;
@@ -17,13 +18,13 @@ use goat_core::model::LifeId;
 use goat_core::volumes::pg_restore;
 use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
-use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 
 use super::entrypoint::initialized_task;
 use super::job::{Error, Job, blocking, mebibytes};
 use super::output::ErrorOutput;
 use super::restic::DUMP_FILE;
-use super::sizes::{START_OF_POSTGRES_TAR, TAR_BLOCK_BYTES, warn_of_tiny_dump};
+use super::sizes::warn_of_tiny_dump;
 use super::{image_volumes, space};
 use crate::task::TaskMeta;
 
@@ -31,7 +32,6 @@ use crate::task::TaskMeta;
 const COUNTING_SCRIPT: &str = r#""$@" || exit; echo; echo "goat-unread $(wc -c)""#;
 const COUNT_PREFIX: &str = "goat-unread ";
 const END_OF_POSTGRES_DUMP: &str = "-- PostgreSQL database dump complete";
-const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01";
 /// A program may end without reading the padding of an archive.
 const MAX_UNREAD_BYTES: u64 = 64 << 10;
 /// Time to write that padding after the end of the command.
@@ -49,8 +49,10 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     if started.exists() {
         return Err(in_doubt("the load command was interrupted"));
     }
-    let mut dump = tokio::fs::File::open(dir.join(DUMP_FILE)).await?;
-    warn_of_tiny_dump(job, name, &first_block(&mut dump).await?, dump.metadata().await?.len()).await;
+    let path = dir.join(DUMP_FILE);
+    let mut dump = tokio::fs::File::open(&path).await?.into_std().await;
+    let (first, dump) = blocking(move || Ok((archives::first_block(&mut dump)?, tokio::fs::File::from(dump)))).await?;
+    warn_of_tiny_dump(job, name, &first, dump.metadata().await?.len()).await;
     let task = initialized_task(job, order).await?;
     let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
     let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {
@@ -69,6 +71,10 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         error = fills_disk(job, name) => Err(error),
     };
     loaded.map_err(|error| in_doubt(&error.text))?;
+    let command_line = order.command.join(" ");
+    if let Some(problem) = blocking(move || Ok(archives::find_skipped(&path, &command_line)?)).await? {
+        return Err(in_doubt(problem));
+    }
     let outcome = watch.map(|watch| watch.outcome(&order.command.join(" ")));
     if outcome == Some(redis::Outcome::Unconfirmed) {
         job.warn("the load has written dump.rdb, and GOAT cannot see whether the next server reads it; check `redis-cli dbsize` after its start");
@@ -91,6 +97,10 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
     image_volumes::check_load_has_arrived(job.machine, name).await?;
+    // Redis keeps loaded keys in memory.
+    if outcome.is_none() {
+        changes::check(job, name, &order.command, started_unix_s).await?;
+    }
     sync(job, name)
         .await
         .map_err(|error| in_doubt(&format!("the loaded data has not reached the disk: {}", error.text)))?;
@@ -171,42 +181,12 @@ async fn pass(
     if has_count {
         check_count(&output.tail(), dump_bytes)?;
     }
-    if reads_one_archive(&command_line) && ends_with_further_archive(&mut dump, dump_bytes).await? {
-        return Err(Error::permanent(
-            "the dump has several archives of pg_dump, and pg_restore has loaded only the first; back up several databases with \
-             pg_dumpall, or add `&& cat >/dev/null` to the script if the first is enough",
-        ));
-    }
     Ok(())
 }
 
 /// A script with a similar name may do anything with its options and its input.
 fn is_pg_restore(call: &pg_restore::Call) -> bool {
     Path::new(&call.program).ends_with("pg_restore")
-}
-
-fn reads_one_archive(command_line: &str) -> bool {
-    let calls = pg_restore::calls(&[command_line.to_owned()]);
-    matches!(&calls[..], [call] if is_pg_restore(call)) && !command_line.contains("cat >")
-}
-
-/// Leaves the file at its beginning.
-async fn first_block(dump: &mut tokio::fs::File) -> std::io::Result<Vec<u8>> {
-    let mut block = Vec::new();
-    dump.rewind().await?;
-    (&mut *dump).take(TAR_BLOCK_BYTES).read_to_end(&mut block).await?;
-    dump.rewind().await?;
-    Ok(block)
-}
-
-/// Whether another archive begins in the part of a dump that may pass for padding, or that a program reads ahead.
-async fn ends_with_further_archive(dump: &mut tokio::fs::File, dump_bytes: u64) -> std::io::Result<bool> {
-    // An archive of `pg_dump -Ft` has its mark after the header of its first file.
-    let first_mark = if first_block(dump).await?.starts_with(START_OF_POSTGRES_TAR) { TAR_BLOCK_BYTES } else { 0 };
-    dump.seek(SeekFrom::Start(dump_bytes.saturating_sub(2 * MAX_UNREAD_BYTES).max(first_mark + 1))).await?;
-    let mut end = Vec::new();
-    dump.read_to_end(&mut end).await?;
-    Ok(end.windows(START_OF_POSTGRES_ARCHIVE.len()).any(|bytes| bytes == START_OF_POSTGRES_ARCHIVE))
 }
 
 /// Whether pg_restore has written its SQL to the output or a file, and nothing in the command may have executed it too, as `psql -a` does.
@@ -258,31 +238,6 @@ mod tests {
         let is_read = |output: &str, dump_bytes| check_count(output, dump_bytes).is_ok();
         assert!(is_read("COPY 3\n\ngoat-unread 0", 10) && is_read("goat-unread     512", 10_240));
         assert!(!is_read("goat-unread 10", 10) && !is_read("goat-unread 900000", 1_000_000));
-    }
-
-    #[tokio::test]
-    async fn a_second_archive_does_not_pass_for_padding() {
-        let archive = [START_OF_POSTGRES_ARCHIVE, &[7; 5_000]].concat();
-        for count in [1, 2] {
-            let mut dump = tokio::fs::File::from(tempfile::tempfile().expect("a temporary file"));
-            let data = archive.repeat(count);
-            dump.write_all(&data).await.expect("there is space");
-            assert_eq!(ends_with_further_archive(&mut dump, data.len() as u64).await.ok(), Some(count == 2));
-        }
-        assert!(
-            reads_one_archive("pg_restore -d app") && !reads_one_archive("sh -c pg_restore -d app && cat >/dev/null")
-        );
-    }
-
-    #[tokio::test]
-    async fn the_mark_in_a_tar_archive_of_pg_dump_begins_no_second_one() {
-        let archive = [&b"toc.dat"[..], &[0; 505], START_OF_POSTGRES_ARCHIVE, b"rows"].concat();
-        for count in [1, 2] {
-            let mut dump = tokio::fs::File::from(tempfile::tempfile().expect("a temporary file"));
-            let data = archive.repeat(count);
-            dump.write_all(&data).await.expect("there is space");
-            assert_eq!(ends_with_further_archive(&mut dump, data.len() as u64).await.ok(), Some(count == 2));
-        }
     }
 
     #[test]
