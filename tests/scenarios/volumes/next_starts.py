@@ -1,4 +1,4 @@
-"""A transfer stops no task whose successor Docker would create, and then fail to start."""
+"""A transfer stops no task whose successor Docker would create, and then fail to start, or start without its data."""
 
 import json
 from collections.abc import Iterator
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from support.cluster import WORKERS, Cluster, docker_cluster
 from support.programs import expect
+from support.projects import service
 from support.restic import PASSWORD
 from support.sample_data import other_than
 from support.stopped_tasks import backup
@@ -109,3 +110,18 @@ def test_a_move_whose_program_fails_on_the_target_names_the_way_back(cluster: Cl
     expect(cluster.refusal("volume", "move", "data", "--monitor", "3s"), f"`goatctl volume move data --to {source}`")
     cluster.goatctl("volume", "move", "data", "--to", source, "--force", "--monitor", "0")
     assert cluster.goatctl("exec", "db.1", "cat", "/data/home").strip() == source
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("host", "keys", "words"),
+    [("hostname -i", {}, "under its address"), ("hostname", {"network_mode": "service:vpn"}, "whose network it shares")],
+    ids=["address", "shared-host-name"],
+)
+def test_no_stop_hides_data_under_a_name_of_the_network(cluster: Cluster, directory: Path, host: str, keys: dict[str, str], words: str) -> None:
+    services = {"vpn": service(), "mq": service("data:/data", **keys)}
+    (directory / "compose.yaml").write_text(json.dumps({"services": services, "volumes": {"data": {"name": "data"}}}))
+    cluster.goatctl("apply", "-f", directory / "compose.yaml", "--stack", "shop", "--monitor", "0")
+    cluster.goatctl("exec", "shop-mq.1", "sh", "-c", f"mkdir -p /data/mnesia/server@$({host})")
+    for command in (backup(directory, "--stop"), [*move(cluster), "--all"]):
+        expect_untouched(cluster, "shop-mq", command, words)

@@ -85,6 +85,10 @@ pub struct VolumeUser {
     pub is_paused: bool,
     /// Unix time.
     pub created_at_s: i64,
+    /// In all its networks.
+    pub addresses: Vec<String>,
+    /// The id of the container whose network it shares, and so its host name and its addresses.
+    pub network_owner: Option<String>,
     /// All its volumes, by their targets.
     pub volumes: BTreeMap<String, MountedVolume>,
 }

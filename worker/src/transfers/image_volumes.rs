@@ -188,15 +188,9 @@ mod tests {
         let mounted = |is_anonymous| MountedVolume { name: "v".into(), is_anonymous, subpath: PathBuf::new() };
         let task = TaskId::from_bits(1);
         let user = VolumeUser {
-            container_id: "c".into(),
-            name: "web".into(),
-            command: String::new(),
             task: Some(task),
-            can_write: true,
-            is_by_path: false,
-            is_paused: false,
-            created_at_s: 0,
             volumes: mounts.map(|(target, is_anonymous)| (target.into(), mounted(is_anonymous))).into(),
+            ..VolumeUser::default()
         };
         for (unlisted, expected) in [(vec![task.to_string()], &["/uploads"][..]), (Vec::new(), &[])] {
             let order = TransferOrder { tasks_of_unlisted_images: unlisted, ..TransferOrder::default() };

@@ -102,7 +102,11 @@ fn user(runtime: &DockerRuntime, container: ContainerSummary) -> VolumeUser {
     let own = container.labels.filter(|labels| labels::read_node(labels) == Some(runtime.node));
     let mounts = container.mounts.unwrap_or_default();
     let names = container.names.unwrap_or_default();
+    let networks = container.network_settings.and_then(|it| it.networks).unwrap_or_default().into_values();
+    let mode = container.host_config.and_then(|it| it.network_mode).unwrap_or_default();
     VolumeUser {
+        addresses: networks.filter_map(|it| it.ip_address).collect(),
+        network_owner: mode.strip_prefix("container:").map(str::to_owned),
         container_id: container.id.unwrap_or_default(),
         name: names.first().map_or("", |name| name.trim_start_matches('/')).to_owned(),
         command: container.command.unwrap_or_default(),
