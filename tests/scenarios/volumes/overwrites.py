@@ -132,6 +132,16 @@ def test_a_load_of_the_first_of_two_archives_has_failed(cluster: Cluster, direct
     expect(cluster.refusal("volume", "restore", "data", "--force"), "several archives of tar")
 
 
+@pytest.mark.full
+def test_a_dump_and_a_load_get_the_variables_that_a_shell_drops(cluster: Cluster, directory: Path) -> None:
+    create_database(cluster, "--env", "app.db=/data/db")
+    dump = """awk 'BEGIN { print "from " ENVIRON["app.db"] }'"""
+    load = """awk '{ print $0 " to " ENVIRON["app.db"] >"/data/db" }'"""
+    cluster.goatctl(*backup(directory, "--dump", dump, "--load", load))
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert rows_of(cluster) == "from /data/db to /data/db\n"
+
+
 def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluster, directory: Path) -> None:
     create_database(cluster)
     cluster.goatctl(*backup(directory, *DUMP, "--keep-last", 1))

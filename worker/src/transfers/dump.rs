@@ -95,7 +95,7 @@ pub(super) async fn run(
     doubt: oneshot::Sender<Option<String>>,
 ) -> Result<(), Error> {
     let task = initialized_task(job, order).await?;
-    let has_mark = job.machine.can_run_script(&task, "echo").await?;
+    let has_mark = job.machine.can_run_script(&task, "echo", &order.command).await?;
     let mut argv = order.command.clone();
     if has_mark {
         argv.splice(..0, ["sh", "-c", MARKING_SCRIPT, "sh"].map(String::from));

@@ -27,6 +27,8 @@ use crate::runtime::{LocalVolume, Runtime, UserCommand, VolumeData, VolumeUser};
 use crate::task::TaskMeta;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Fails in a shell that has dropped a variable with a name such as `app.db`, as dash does. Succeeds without these programs.
+const KEEPS_VARIABLES: &str = r#"odd() { grep -c '^[^=]*[^A-Za-z0-9_=][^=]*='; } && ! [ "$(tr '\0' '\n' </proc/$$/environ | odd)" -gt "$(env | odd)" ]"#;
 
 pub(super) type Orders = BTreeMap<TransferId, TransferOrder>;
 pub type Reports = BTreeMap<TransferId, TransferReport>;
@@ -192,8 +194,11 @@ impl Machine {
     }
 
     /// Whether the image of a task has `sh`, and a script succeeds in it.
-    pub async fn can_run_script(&self, task: &TaskMeta, script: &str) -> Result<bool, Error> {
-        let probe = ["sh", "-c", script].map(String::from);
+    /// Also `false` if the shell would keep variables from the `command` that it is to run.
+    pub async fn can_run_script(&self, task: &TaskMeta, script: &str, command: &[String]) -> Result<bool, Error> {
+        let is_shell = command.first().is_some_and(|program| program == "sh" || program == "/bin/sh");
+        let script = if is_shell { script.to_owned() } else { format!("{script} && {KEEPS_VARIABLES}") };
+        let probe = ["sh", "-c", &script].map(String::from);
         match self.runtime.exec(task, &probe, PROBE_TIMEOUT).await.map_err(Error::from) {
             Ok(ended) => has_probe_succeeded(ended.code),
             // Some versions of Docker refuse a program that the image lacks.

@@ -54,7 +54,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     let (first, dump) = blocking(move || Ok((archives::first_block(&mut dump)?, tokio::fs::File::from(dump)))).await?;
     warn_of_tiny_dump(job, name, &first, dump.metadata().await?.len()).await;
     let task = initialized_task(job, order).await?;
-    let has_count = job.machine.can_run_script(&task, "wc -c </dev/null").await?;
+    let has_count = job.machine.can_run_script(&task, "wc -c </dev/null", &order.command).await?;
     let watch = redis::watch(job.machine, name).await.unwrap_or_else(|error| {
         job.warn(&format!("the programs that use {name} could not be checked: {}", error.text));
         None
