@@ -1,27 +1,27 @@
 //! Finds a further archive in a dump. tar and pg_restore end after the first one, and succeed.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use goat_core::volumes::pg_restore;
 
-use super::{MAX_UNREAD_BYTES, is_pg_restore};
+use super::is_pg_restore;
 use crate::transfers::sizes::{START_OF_POSTGRES_TAR, TAR_BLOCK_BYTES};
 
-const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01";
 const START_OF_GZIP: &[u8] = &[0x1f, 0x8b, 8];
-/// The end of a dump that may pass for padding, or that gunzip, a pipe and pg_restore read ahead.
-const END_BYTES: u64 = 8 * MAX_UNREAD_BYTES;
+/// The part of the header of pg_dump that is compared.
+const HEADER_BYTES: usize = 10;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Returns the failure of a load whose command has stopped at the end of the first archive. Blocks.
 pub(super) fn find_skipped(dump: &Path, command_line: &str) -> io::Result<Option<&'static str>> {
-    if command_line.contains("cat >") {
+    if command_line.replace("> ", ">").contains("cat >/dev/null") {
         return Ok(None);
     }
     let calls = pg_restore::calls(&[command_line.to_owned()]);
-    if matches!(&calls[..], [call] if is_pg_restore(call)) && ends_with_further_archive(File::open(dump)?)? {
+    if matches!(&calls[..], [call] if is_pg_restore(call)) && has_further_pg_dump(File::open(dump)?)? {
         return Ok(Some(
             "the dump has several archives of pg_dump, and pg_restore has loaded only the first; back up several databases with \
              pg_dumpall, or add `&& cat >/dev/null` to the script if the first is enough",
@@ -46,23 +46,32 @@ fn next_block(content: &mut impl Read) -> Vec<u8> {
     block
 }
 
-fn ends_with_further_archive(mut dump: File) -> io::Result<bool> {
-    let first = first_block(&mut dump)?;
+/// Searches all of it: a command that copies the dump to a file has read both archives, however large they are.
+fn has_further_pg_dump(mut dump: File) -> io::Result<bool> {
+    let is_packed = first_block(&mut dump)?.starts_with(START_OF_GZIP);
+    let mut content: Box<dyn Read> = if is_packed { Box::new(MultiGzDecoder::new(dump)) } else { Box::new(dump) };
+    let mut unseen = next_block(&mut content);
     // An archive of `pg_dump -Ft` has its mark after the header of its first file.
-    let after_mark = |first: &[u8]| if first.starts_with(START_OF_POSTGRES_TAR) { TAR_BLOCK_BYTES + 1 } else { 1 };
-    let mut end = Vec::new();
-    if first.starts_with(START_OF_GZIP) {
-        let mut content = MultiGzDecoder::new(dump);
-        end = [next_block(&mut content), next_block(&mut content)].concat();
-        end.drain(..end.len().min(after_mark(&end) as usize));
-        while content.by_ref().take(END_BYTES).read_to_end(&mut end).is_ok_and(|bytes| bytes > 0) {
-            end.drain(..end.len().saturating_sub(END_BYTES as usize));
-        }
-    } else {
-        dump.seek(SeekFrom::Start(dump.metadata()?.len().saturating_sub(END_BYTES).max(after_mark(&first))))?;
-        dump.read_to_end(&mut end)?;
+    if unseen.starts_with(START_OF_POSTGRES_TAR) {
+        unseen = next_block(&mut content);
     }
-    Ok(end.windows(START_OF_POSTGRES_ARCHIVE.len()).any(|bytes| bytes == START_OF_POSTGRES_ARCHIVE))
+    if !unseen.get(..HEADER_BYTES).is_some_and(is_postgres_header) {
+        return Ok(false);
+    }
+    unseen.remove(0);
+    loop {
+        let has_more = content.by_ref().take(CHUNK_BYTES).read_to_end(&mut unseen).is_ok_and(|bytes| bytes > 0);
+        let is_found = unseen.windows(HEADER_BYTES).any(is_postgres_header);
+        if is_found || !has_more {
+            return Ok(is_found);
+        }
+        unseen.drain(..unseen.len().saturating_sub(HEADER_BYTES));
+    }
+}
+
+/// The mark, a version 1.N.0, and the sizes of an integer and an offset.
+const fn is_postgres_header(bytes: &[u8]) -> bool {
+    matches!(bytes, [b'P', b'G', b'D', b'M', b'P', 1, _, 0, 4, 8])
 }
 
 /// Whether the command has one tar, without the option to read on.
@@ -104,6 +113,8 @@ mod tests {
 
     use super::*;
 
+    const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01\x0e\x00\x04\x08";
+
     /// Returns the verdict, which is the same with gzip.
     fn is_skipped(content: &[u8], command_line: &str) -> bool {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -135,6 +146,8 @@ mod tests {
             assert!(!is_skipped(first, "pg_restore -d app") && is_skipped(&both, "pg_restore -d app"));
             assert!(!is_skipped(&both, "sh -c pg_restore -d app && cat >/dev/null"));
         }
+        assert!(is_skipped(&large.repeat(2), "sh -c cat >/tmp/d && pg_restore -j2 -d app /tmp/d"));
+        assert!(!is_skipped(&tar_with(&small), "sh -c tar -x && pg_restore -d app file"));
     }
 
     #[test]
@@ -149,6 +162,7 @@ mod tests {
         for (command_line, is_whole) in [
             ("tar -C /data/files -x", false),
             ("sh -c gunzip | /bin/tar xf - --strip-components 1", false),
+            ("sh -c cat >/tmp/d && tar -xf /tmp/d", false),
             ("tar -xi", true),
             ("tar xif -", true),
             ("tar -x --ignore-zeros", true),
