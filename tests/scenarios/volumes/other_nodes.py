@@ -89,3 +89,12 @@ def test_a_node_that_the_target_cannot_reach_holds_up_no_import(cluster: Cluster
     expect(imported.stderr, "the node that has data could not tell")
     assert cluster.node_of("data") == other_than(source)
     assert cluster.goatctl("exec", "db.1", "cat", "/data/db") == "imported"
+
+
+@pytest.mark.full
+def test_the_directories_that_an_archive_lacks_hide_no_warning(cluster: Cluster, directory: Path) -> None:
+    with tarfile.open(archive_without_root(directory), "a") as tar:
+        tar.add(directory / "db", "base/1/table")
+    imported = cluster.attempt("volume", "import", "data", directory / "files.tar", "--to", "w1")
+    assert imported.returncode == 0, imported.stderr
+    expect(imported.stderr, f"--owner {USER}:{USER}")

@@ -182,6 +182,17 @@ fn only_owner_in(dir: &Path) -> std::io::Result<Option<(u32, u32)>> {
     Ok(only)
 }
 
+/// The same for all entries below a directory, without the directories of root, which an archive need not have had.
+fn only_owner_below(dir: &Path) -> std::io::Result<Option<(u32, u32)>> {
+    let mut only = None;
+    let other = file_search::find(dir, |entry| {
+        let found = entry.metadata()?;
+        let owner = (found.uid(), found.gid());
+        Ok(!(found.is_dir() && found.uid() == 0) && *only.get_or_insert(owner) != owner)
+    })?;
+    Ok(only.filter(|_| other.is_none()))
+}
+
 /// Returns why tasks may be unable to use the imported files.
 fn doubt_about(dir: &Path, earlier_root: Option<DirectoryRights>) -> std::io::Result<Option<String>> {
     let root = left_copy::rights_of(&dir.metadata()?);
@@ -207,7 +218,8 @@ fn doubt_about(dir: &Path, earlier_root: Option<DirectoryRights>) -> std::io::Re
     if earlier_root.is_none()
         && owner == 0
         && root.mode & 0o022 == 0
-        && let Some((user, group)) = only_owner_in(dir)?.filter(|(user, _)| *user != 0)
+        && let Some((user, group)) =
+            [only_owner_in(dir)?, only_owner_below(dir)?].into_iter().flatten().find(|(user, _)| *user != 0)
     {
         return Ok(Some(format!(
             "the files belong to the user {user}, but the volume itself to root; if tasks must create files there, import a directory \
