@@ -167,7 +167,8 @@ async fn download(job: &Job<'_>, restic: &Restic<'_>, backup: &StoredBackup, dir
             )
         } else {
             format!(
-                "the backup {:.8} {UNREADABLE_BACKUP}: {}; --backup ID restores another, and `restic check --read-data` finds damage",
+                "the backup {:.8} {UNREADABLE_BACKUP}: {}; --backup ID restores another, and `restic check --read-data` finds damage; \
+                 if that is in the index, run `restic -r STORE rebuild-index`, and repeat the restore",
                 backup.id, error.text
             )
         },

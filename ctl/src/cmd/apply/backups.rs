@@ -118,6 +118,11 @@ impl BackupChanges {
                 backup::warn_about_dump(name, &settings.dump_command);
                 backup::warn_about_load(name, &settings.load_command);
                 databases::warn_if_other(name, &settings.dump_command, &settings.load_command);
+                if settings.schedule.is_empty() {
+                    print_stderr(&format!(
+                        "note: x-goat.backup of {name} has no schedule, so only `goatctl volume backup {name}` saves it"
+                    ));
+                }
             }
             backup::set(client, name, settings.clone(), false).await?;
         }
