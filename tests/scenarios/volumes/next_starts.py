@@ -89,6 +89,20 @@ def test_settings_that_the_target_can_apply_prevent_no_move(cluster: Cluster, di
     assert cluster.goatctl("exec", "db.1", "ls", "/app/data").split() == ["robots", "row"]
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("lost", ["robots.txt", "release"])
+def test_a_read_only_path_without_a_mount_point_stops_no_task(cluster: Cluster, directory: Path, lost: str) -> None:
+    app = directory / "app"
+    (app / "release").mkdir(parents=True)
+    (app / "robots.txt").touch()
+    inside = ["--config", "source=robots,target=/app/robots.txt", "--workdir", "/app/release"]
+    cluster.create_container_service("db", ":", "--mount", "data:/data", "--mount", f"{app}:/app:ro", *inside)
+    (app / lost).rename(app / "other")
+    expect_untouched(cluster, "db", backup(directory, "--stop"), "nothing was stopped", f"/app/{lost}")
+    (app / "other").rename(app / lost)
+    cluster.goatctl(*backup(directory, "--stop"))
+
+
 def test_a_deleted_mount_point_in_a_read_only_volume_stops_no_task(cluster: Cluster, directory: Path) -> None:
     cluster.create_container_service("builder", ":", "--mount", "data:/out")
     cluster.goatctl("exec", "builder.1", "touch", "/out/robots.txt", "/out/index.html")

@@ -27,7 +27,7 @@ mod volume_owners;
 
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerStateStatusEnum, ContainerSummary,
-    ContainerSummaryStateEnum, HealthConfig, HostConfig, PortBinding, PortMap,
+    ContainerSummaryStateEnum, HealthConfig, HostConfig, Mount, PortBinding, PortMap,
 };
 use goat_core::model::{NodeId, Resources};
 use goat_proto::convert::WireEnum;
@@ -100,15 +100,12 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
     let Resources { memory_bytes, cpu_millis, .. } = spec.limits;
     let cpu_millis = cpus.map_or(cpu_millis, |cpus| cpu_millis.min(cpus.saturating_mul(1_000)));
     let memory = (memory_bytes > 0).then(|| i64::try_from(memory_bytes).unwrap_or(i64::MAX));
-    let files = files::dir_of(request.node_id, request.meta.task);
-    let mounted = spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable && !request.is_seed(file));
-    let files = mounted.map(|(at, file)| options::runnable_file_mount(&files.join(at.to_string()), &file.target));
     let mounts = spec
         .mounts
         .iter()
         .filter(|mount| !request.arriving_volumes.contains(&request.source_of(mount)))
         .map(|mount| volumes::with_labels(options::mount(mount, request.source_of(mount)), mount, request))
-        .chain(files);
+        .chain(file_mounts(request));
     HostConfig {
         memory,
         // The same value disables swap; the memory limit would otherwise not be effective.
@@ -122,6 +119,13 @@ fn host_config(request: &StartRequest, cpus: Option<u64>) -> HostConfig {
         restart_policy: Some(fence::NO_RESTARTS),
         ..options::host_config(&spec.container)
     }
+}
+
+/// The mounts of secrets, configs and sent files.
+fn file_mounts(request: &StartRequest) -> impl Iterator<Item = Mount> {
+    let files = files::dir_of(request.node_id, request.meta.task);
+    let mounted = request.spec.files.iter().enumerate().filter(|(_, file)| !file.is_variable && !request.is_seed(file));
+    mounted.map(move |(at, file)| options::runnable_file_mount(&files.join(at.to_string()), &file.target))
 }
 
 fn port_bindings(request: &StartRequest) -> PortMap {

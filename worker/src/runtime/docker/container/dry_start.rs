@@ -16,10 +16,12 @@ pub(super) async fn find_obstacle(
     runtime: &DockerRuntime,
     name: &str,
     image: &str,
+    working_dir: Option<String>,
     host: HostConfig,
 ) -> Result<Option<String>, Error> {
     let body = ContainerCreateBody {
         image: Some(image.into()),
+        working_dir,
         entrypoint: Some(vec![PROGRAM.into()]),
         labels: Some([(labels::NODE.into(), runtime.node.to_string())].into()),
         host_config: Some(HostConfig { network_mode: Some("none".into()), ..host }),

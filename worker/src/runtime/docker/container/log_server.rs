@@ -40,6 +40,6 @@ async fn try_driver(
         return Ok(());
     }
     let host = HostConfig { log_config: Some(config), ..HostConfig::default() };
-    let obstacle = dry_start::find_obstacle(runtime, name, &image, host).await?;
+    let obstacle = dry_start::find_obstacle(runtime, name, &image, None, host).await?;
     obstacle.filter(|it| it.contains(DRIVER_FAILURE)).map(dry_start::start_error).map_or(Ok(()), Err)
 }

@@ -3,13 +3,12 @@
 //! The volumes of that task may be in use, or on their way, so a tmpfs takes the place of each. Only a share of a server is mounted.
 
 use std::collections::HashMap;
-use std::path::Path;
 
 use bollard::models::{
     HostConfig, Mount, MountBindOptionsPropagationEnum as Propagation, MountType, MountVolumeOptions,
 };
 
-use super::{agent_mounts, dry_start};
+use super::{agent_mounts, dry_start, file_mounts};
 use crate::runtime::Error;
 use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::{DockerRuntime, options};
@@ -27,11 +26,13 @@ pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequ
     if !depends_on_node(&host) {
         return Ok(());
     }
+    host.mounts.get_or_insert_default().extend(file_mounts(request));
     if let Some(socket) = request.cluster_api {
         agent_mounts::replace_docker_socket(&mut host, &socket.path(request.node_id), &runtime.socket);
     }
     let name = format!("goat-start-{}-{}-{}", runtime.node, request.meta.service_id, request.meta.slot);
-    let start = async |host| dry_start::find_obstacle(runtime, &name, &request.spec.image, host).await;
+    let working_dir = || options::non_empty(&request.spec.container.workdir);
+    let start = async |host| dry_start::find_obstacle(runtime, &name, &request.spec.image, working_dir(), host).await;
     let plain = HostConfig { runtime: host.runtime.clone(), ..HostConfig::default() };
     let Some(obstacle) = start(host).await? else { return Ok(()) };
     // Another runtime may have other words for a missing program.
@@ -54,11 +55,7 @@ async fn shares_of(runtime: &DockerRuntime, request: &StartRequest) -> Result<Ve
 fn needs_of(request: &StartRequest, shares: &[String]) -> HostConfig {
     let spec = &request.spec;
     let own = options::host_config(&spec.container);
-    // The task's files are not written yet.
-    let is_in_file =
-        |target: &str| spec.files.iter().any(|it| !request.is_seed(it) && Path::new(target).starts_with(&it.target));
-    let mounts = spec.mounts.iter().filter(|mount| !is_in_file(&mount.target));
-    let mounts = mounts.map(|mount| stand_in(options::mount(mount, request.source_of(mount))));
+    let mounts = spec.mounts.iter().map(|mount| stand_in(options::mount(mount, request.source_of(mount))));
     // At another path, a share gets no mount points.
     let share = |(number, name): (usize, &String)| Mount {
         typ: Some(MountType::VOLUME),
