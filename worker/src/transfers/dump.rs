@@ -55,7 +55,8 @@ impl Progress {
         if self.first.len() == FIRST_BYTES {
             return false;
         }
-        self.has_begun = true;
+        // pigz prints its header before it has read anything.
+        self.has_begun = !first.is_empty() && !first.starts_with(&gzip::MAGIC);
         first.clone_into(&mut self.first);
         true
     }
@@ -281,6 +282,15 @@ mod tests {
             assert_eq!(is_accepted(&packed(&content)).await, is_good);
         }
         assert!(is_accepted(rows.as_bytes()).await && is_accepted(b"row").await);
+    }
+
+    #[test]
+    fn a_dump_begins_with_its_content_and_not_with_the_header_of_gzip() {
+        let mut progress = Progress::default();
+        for (first, has_begun) in [(&packed("rows")[..10], false), (b"", false), (b"rows", true)] {
+            progress.advance(first);
+            assert_eq!(progress.has_begun, has_begun, "{first:?}");
+        }
     }
 
     #[test]
