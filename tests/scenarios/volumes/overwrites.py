@@ -142,6 +142,14 @@ def test_a_dump_and_a_load_get_the_variables_that_a_shell_drops(cluster: Cluster
     assert rows_of(cluster) == "from /data/db to /data/db\n"
 
 
+@pytest.mark.full
+def test_a_load_that_moves_an_open_file_aside_has_failed(cluster: Cluster, directory: Path) -> None:
+    cluster.create_container_service("db", "exec 3>>/data/db; echo rows >&3", "--mount", "data:/data")
+    wait_until("the file is open", lambda: rows_of(cluster))
+    cluster.goatctl(*backup(directory, "--dump", "cat /data/db", "--load", "sh -c 'mv /data/db /data/old && cat >/data/db'"))
+    expect(cluster.refusal("volume", "restore", "data", "--force"), 'replaced "/data/db" while a program has it open')
+
+
 def test_a_load_that_fails_or_reads_nothing_holds_up_the_backups(cluster: Cluster, directory: Path) -> None:
     create_database(cluster)
     cluster.goatctl(*backup(directory, *DUMP, "--keep-last", 1))

@@ -20,6 +20,7 @@ use goat_proto::v1::TransferOrder;
 use goat_tree_copy::Tree;
 use tokio::io::AsyncWriteExt;
 
+use self::open_files::OpenFile;
 use super::entrypoint::initialized_task;
 use super::job::{Error, Job, blocking, mebibytes};
 use super::output::ErrorOutput;
@@ -59,6 +60,8 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         job.warn(&format!("the programs that use {name} could not be checked: {}", error.text));
         None
     });
+    // Files that cannot be listed must not prevent a restore.
+    let open_before = open_files::list(job.machine, name).await.unwrap_or_default();
     tokio::fs::File::create(&started).await?.sync_all().await?;
     let started_unix_s = started.metadata()?.ctime();
     job.machine.set_incomplete(name, true).await;
@@ -75,6 +78,7 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
     if let Some(problem) = blocking(move || Ok(archives::find_skipped(&path, &command_line)?)).await? {
         return Err(in_doubt(problem));
     }
+    let is_redis = watch.as_ref().is_some_and(|watch| watch.is_of_volume);
     let outcome = watch.map(|watch| watch.outcome(&order.command.join(" ")));
     if outcome == Some(redis::Outcome::Unconfirmed) {
         job.warn("the load has written dump.rdb, and GOAT cannot see whether the next server reads it; check `redis-cli dbsize` after its start");
@@ -85,7 +89,24 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
              \"Bring back a dump of Redis\" in docs/backups.md, since with appendonly an import of that file alone empties {name}; back up such a server with --stop"
         )));
     }
-    match open_files::find_replaced(job.machine, name, started_unix_s).await {
+    check_open_files(job, name, started_unix_s, &open_before).await?;
+    image_volumes::check_load_has_arrived(job.machine, name).await?;
+    // Redis keeps loaded keys in memory.
+    if !is_redis {
+        changes::check(job, name, &order.command, started_unix_s).await?;
+    }
+    sync(job, name)
+        .await
+        .map_err(|error| in_doubt(&format!("the loaded data has not reached the disk: {}", error.text)))?;
+    let life = job.progress().life.parse().ok();
+    job.machine.record_new_data(order, name, life).await;
+    job.machine.set_incomplete(name, life == own_life).await;
+    Ok(())
+}
+
+/// Fails if a program goes on with a file from before the load.
+async fn check_open_files(job: &Job<'_>, name: &str, started_unix_s: i64, before: &[OpenFile]) -> Result<(), Error> {
+    match open_files::find_replaced(job.machine, name, started_unix_s, before).await {
         Ok(None) => {}
         Ok(Some(path)) => {
             return Err(Error::permanent(format!(
@@ -96,17 +117,6 @@ pub(super) async fn run(job: &Job<'_>, order: &TransferOrder, name: &str, dir: &
         }
         Err(error) => job.warn(&format!("the open files of {name} could not be checked: {}", error.text)),
     }
-    image_volumes::check_load_has_arrived(job.machine, name).await?;
-    // Redis keeps loaded keys in memory.
-    if outcome.is_none() {
-        changes::check(job, name, &order.command, started_unix_s).await?;
-    }
-    sync(job, name)
-        .await
-        .map_err(|error| in_doubt(&format!("the loaded data has not reached the disk: {}", error.text)))?;
-    let life = job.progress().life.parse().ok();
-    job.machine.record_new_data(order, name, life).await;
-    job.machine.set_incomplete(name, life == own_life).await;
     Ok(())
 }
 

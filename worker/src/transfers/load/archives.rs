@@ -76,7 +76,7 @@ const fn is_postgres_header(bytes: &[u8]) -> bool {
 
 /// Whether the command has one tar, without the option to read on.
 fn reads_one_tar(command_line: &str) -> bool {
-    let words = Vec::from_iter(command_line.split_whitespace());
+    let words = Vec::from_iter(command_line.split([' ', '\n', '|', ';', '&']).filter(|word| !word.is_empty()));
     let is_tar = |word: &&str| Path::new(word).ends_with("tar");
     let [_, arguments] = words.split(is_tar).collect::<Vec<_>>()[..] else { return false };
     let reads_on = |(at, word): (usize, &&str)| match word.strip_prefix("--") {
@@ -161,7 +161,7 @@ mod tests {
         let archive = tar_with(b"rows");
         for (command_line, is_whole) in [
             ("tar -C /data/files -x", false),
-            ("sh -c gunzip | /bin/tar xf - --strip-components 1", false),
+            ("sh -c gunzip|/bin/tar xf - --strip-components 1", false),
             ("sh -c cat >/tmp/d && tar -xf /tmp/d", false),
             ("tar -xi", true),
             ("tar xif -", true),

@@ -26,7 +26,7 @@ enum FileState {
 /// The fate of a dump.rdb that a load may have written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// The command has not written the file, or a server without an append-only file has read it since.
+    /// The command has not written the file, or has made a server without an append-only file read it.
     Unsuspicious,
     /// Only the words of the command suggest that the next server gets the data.
     Unconfirmed,
@@ -41,14 +41,19 @@ pub(super) struct FileWatch {
     dir: PathBuf,
     /// See [`Server::has_log`].
     has_log: bool,
+    /// An application may have a cache in its container, next to its volume.
+    pub is_of_volume: bool,
 }
 
 /// Returns `None` if the agent sees no such server among the users of the volume.
 pub(super) async fn watch(machine: &Machine, name: &str) -> Result<Option<FileWatch>, Error> {
     let users = machine.volumes().users_of(name).await?;
+    let name = name.to_owned();
     blocking(move || {
-        let Some(server) = Server::all_in(&users)?.into_iter().next() else { return Ok(None) };
-        Ok(Some(FileWatch::new(server.dir(), server.has_log)?))
+        let servers = Server::all_in(&users)?;
+        let of_volume = servers.iter().find(|it| it.part_of(&name).is_some());
+        let Some(server) = of_volume.or_else(|| servers.first()) else { return Ok(None) };
+        Ok(Some(FileWatch { is_of_volume: of_volume.is_some(), ..FileWatch::new(server.dir(), server.has_log)? }))
     })
     .await
 }
@@ -57,17 +62,20 @@ impl FileWatch {
     fn new(dir: PathBuf, has_log: bool) -> io::Result<Self> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
         inotify::add_watch(&events, dir.as_path(), WatchFlags::CLOSE | WatchFlags::MOVE)?;
-        Ok(Self { events, dir, has_log })
+        Ok(Self { events, dir, has_log, is_of_volume: true })
     }
 
     pub fn outcome(&self, command: &str) -> Outcome {
         let command = command.to_lowercase();
         // A command may stop the server after its own end.
         let is_replaced = command.contains("shutdown nosave") || !self.dir.exists();
+        let is_reloaded = command.contains("reload");
         let keeps_log = self.has_log && !LOG_REWRITES.iter().any(|words| command.contains(words));
         match self.state() {
             FileState::Unchanged => Outcome::Unsuspicious,
-            FileState::Read if !self.has_log => Outcome::Unsuspicious,
+            // inotify does not tell which program has read the file.
+            FileState::Read if !self.has_log && is_reloaded => Outcome::Unsuspicious,
+            FileState::Read if !is_replaced && !is_reloaded && command.contains("-check-rdb") => Outcome::Ignored,
             FileState::Unread if !is_replaced => Outcome::Ignored,
             FileState::Read | FileState::Unread if keeps_log => Outcome::Ignored,
             FileState::Read | FileState::Unread => Outcome::Unconfirmed,
@@ -112,6 +120,7 @@ mod tests {
             ("echo >dump.rdb; echo >temp-1.rdb; mv temp-1.rdb dump.rdb", true),
             ("echo >temp-1.rdb; mv temp-1.rdb dump.rdb", false),
             ("echo >dump.rdb; cat dump.rdb >/dev/null", false),
+            ("echo >dump.rdb; cat dump.rdb >/dev/null; : redis-check-rdb", true),
             ("echo >appendonly.aof", false),
         ] {
             let dir = tempfile::tempdir().expect("a directory");
