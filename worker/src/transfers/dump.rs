@@ -3,7 +3,7 @@
 //! Docker drops output that is not read within two seconds of a command's end, and still reports exit code 0. If the image has `sh`,
 //! that prints a mark after the dump, which shows that nothing is missing.
 
-mod gzip;
+pub(super) mod gzip;
 mod rdb;
 mod rewrites;
 mod sqlite;

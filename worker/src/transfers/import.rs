@@ -193,6 +193,15 @@ fn only_owner_below(dir: &Path) -> std::io::Result<Option<(u32, u32)>> {
     Ok(only.filter(|_| other.is_none()))
 }
 
+/// Returns the one owner of the files, unless that is root. The top entries mostly tell, and spare the walk through all.
+fn only_user_of(dir: &Path) -> std::io::Result<Option<(u32, u32)>> {
+    let is_user = |(user, _): &(u32, u32)| *user != 0;
+    match only_owner_in(dir)?.filter(is_user) {
+        None => Ok(only_owner_below(dir)?.filter(is_user)),
+        found => Ok(found),
+    }
+}
+
 /// Returns why tasks may be unable to use the imported files.
 fn doubt_about(dir: &Path, earlier_root: Option<DirectoryRights>) -> std::io::Result<Option<String>> {
     let root = left_copy::rights_of(&dir.metadata()?);
@@ -218,8 +227,7 @@ fn doubt_about(dir: &Path, earlier_root: Option<DirectoryRights>) -> std::io::Re
     if earlier_root.is_none()
         && owner == 0
         && root.mode & 0o022 == 0
-        && let Some((user, group)) =
-            [only_owner_in(dir)?, only_owner_below(dir)?].into_iter().flatten().find(|(user, _)| *user != 0)
+        && let Some((user, group)) = only_user_of(dir)?
     {
         return Ok(Some(format!(
             "the files belong to the user {user}, but the volume itself to root; if tasks must create files there, import a directory \

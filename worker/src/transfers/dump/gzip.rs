@@ -10,7 +10,7 @@ use crate::transfers::job::{Error, blocking};
 /// The length of the last part.
 const KEPT_BYTES: usize = 200;
 /// The magic number and the only compression method of RFC 1952.
-pub(super) const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
+pub const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
 #[derive(Debug, Default)]
 pub(super) struct Ends {

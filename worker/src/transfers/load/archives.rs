@@ -8,9 +8,9 @@ use flate2::read::MultiGzDecoder;
 use goat_core::volumes::pg_restore;
 
 use super::is_pg_restore;
+use crate::transfers::dump::gzip;
 use crate::transfers::sizes::{START_OF_POSTGRES_TAR, TAR_BLOCK_BYTES};
 
-const START_OF_GZIP: &[u8] = &[0x1f, 0x8b, 8];
 /// The part of the header of pg_dump that is compared.
 const HEADER_BYTES: usize = 10;
 const CHUNK_BYTES: u64 = 1 << 20;
@@ -48,7 +48,7 @@ fn next_block(content: &mut impl Read) -> Vec<u8> {
 
 /// Searches all of it: a command that copies the dump to a file has read both archives, however large they are.
 fn has_further_pg_dump(mut dump: File) -> io::Result<bool> {
-    let is_packed = first_block(&mut dump)?.starts_with(START_OF_GZIP);
+    let is_packed = first_block(&mut dump)?.starts_with(&gzip::MAGIC);
     let mut content: Box<dyn Read> = if is_packed { Box::new(MultiGzDecoder::new(dump)) } else { Box::new(dump) };
     let mut unseen = next_block(&mut content);
     // An archive of `pg_dump -Ft` has its mark after the header of its first file.
@@ -87,7 +87,7 @@ fn reads_one_tar(command_line: &str) -> bool {
 }
 
 fn has_further_tar(mut dump: File) -> io::Result<bool> {
-    Ok(if first_block(&mut dump)?.starts_with(START_OF_GZIP) {
+    Ok(if first_block(&mut dump)?.starts_with(&gzip::MAGIC) {
         let mut first = tar::Archive::new(MultiGzDecoder::new(dump));
         first.entries()?.raw(true).all(|entry| entry.is_ok()) && begins_tar(first.into_inner())
     } else {
