@@ -2,6 +2,7 @@
 //! writes must continue, and the managers' logs must not grow without bound.
 
 use std::path::Path;
+use std::time::Duration;
 
 use goat_proto::v1;
 use tonic::Code;
@@ -10,6 +11,7 @@ use super::Period;
 use crate::Error;
 use crate::drill::context::DrillContext;
 use crate::drill::report::Measurements;
+use crate::patience::Patience;
 
 /// Observation time with a spec that no node satisfies.
 const WATCHED_S: u64 = 15;
@@ -20,6 +22,9 @@ const PENDING_REPLICAS: u32 = 500;
 const CONSTRAINT_LETTERS: usize = 20_000;
 const RUNNING_REPLICAS: u32 = 200;
 const ENV_LETTERS: usize = 60_000;
+/// The longest time in which no further task may start. How long Docker needs for all of them depends on the machine.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(ctx: &mut DrillContext) -> Result<Measurements, Error> {
     let mut measured = Vec::new();
@@ -56,11 +61,7 @@ pub(super) async fn try_spec(
             ctx.violations.push(format!("{what}: refused with an error that does not name the limit: {error}"))
         }
         Ok(_) if must_run => {
-            let running = |tasks: &[v1::Task]| tasks.iter().filter(|task| task.state == "running").count();
-            ctx.wait_for_tasks(&name, "are not all running", |tasks| {
-                (running(tasks) >= replicas as usize).then_some(())
-            })
-            .await?;
+            wait_until_running(ctx, &name, replicas as usize).await?;
             ctx.timeline.record(format!("all {replicas} are running"));
         }
         Ok(_) => {
@@ -73,6 +74,26 @@ pub(super) async fn try_spec(
     remove_if_created(ctx, &name).await?;
     ctx.wait_until_healthy().await?;
     Ok(gap_ms)
+}
+
+/// Fails if the number of running tasks ceases to grow before it is `replicas`.
+async fn wait_until_running(ctx: &DrillContext, name: &str, replicas: usize) -> Result<(), Error> {
+    let request = v1::ListTasksRequest { service: name.to_owned(), ..Default::default() };
+    let (mut most, mut patience) = (0, Patience::new(STALL_TIMEOUT, POLL_INTERVAL));
+    loop {
+        let tasks = ctx.client().list_tasks(request.clone()).await?;
+        let running = tasks.iter().filter(|task| task.state == "running").count();
+        if running >= replicas {
+            return Ok(());
+        }
+        if running > most {
+            (most, patience) = (running, Patience::new(STALL_TIMEOUT, POLL_INTERVAL));
+        }
+        let seconds = STALL_TIMEOUT.as_secs();
+        patience
+            .pause(format!("{name}: {running} of {replicas} tasks run, and none has started for {seconds} s"))
+            .await?;
+    }
 }
 
 async fn remove_if_created(ctx: &DrillContext, name: &str) -> Result<(), Error> {
