@@ -342,6 +342,11 @@ pub trait Runtime: Access + fmt::Debug + Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Returns tasks that run. It may miss some, but unlike [`Self::list`] it does not wait for a task that starts or ends.
+    async fn certainly_running(&self) -> Result<Vec<TaskId>, Error> {
+        Ok(Vec::new())
+    }
+
     /// Returns those of the containers or processes that have certainly ended and will not be started, as far as this
     /// can be known while the runtime does not answer.
     async fn certainly_ended(&self, _container_ids: Vec<String>) -> Vec<String> {

@@ -400,6 +400,10 @@ impl Runtime for DockerRuntime {
         foreign::list_foreign(self, cluster).await
     }
 
+    async fn certainly_running(&self) -> Result<Vec<TaskId>, Error> {
+        inspect::certainly_running(self).await
+    }
+
     async fn certainly_ended(&self, container_ids: Vec<String>) -> Vec<String> {
         self.outage.certainly_ended(container_ids).await
     }

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use super::{OpenSession, SessionDeps};
 use crate::reconciler::ReconcilerClosed;
-use crate::runtime::{ObservedTask, Runtimes};
+use crate::runtime::{ObservedTask, Runtime, Runtimes};
 
 /// Time limit from connecting to the leader's welcome. Connecting, confirming leadership and two commits take about ten
 /// round trips of up to 300 ms and eight fsyncs of up to 200 ms.
@@ -177,8 +177,7 @@ async fn build_hello(
     for snapshot in &snapshots {
         let meta = &snapshot.record.meta;
         // `None` if the runtime did not answer.
-        let runs =
-            listings.as_ref().map_or(Some(true), |listings| Some(listings.get(&meta.driver)?.contains(&meta.task)));
+        let runs = listings.as_ref().map_or(Some(true), |listings| listings.get(&meta.driver)?.runs(meta.task));
         if snapshot.is_stopping || runs != Some(true) {
             stopping.push(meta.task.to_string());
         }
@@ -231,15 +230,38 @@ fn truncate_errors(tasks: &mut [v1::TaskReport]) {
     }
 }
 
-/// The tasks that run according to their runtimes. A runtime that does not answer in time is left out: an agent that was
-/// just started or was frozen may know only an old state.
-async fn list_running_tasks(runtimes: &Runtimes) -> BTreeMap<Driver, BTreeSet<TaskId>> {
-    let listings = runtimes.iter().map(|runtime| async move {
-        let observed = tokio::time::timeout(LIST_TIMEOUT, runtime.list()).await.ok()?.ok()?;
-        let running = observed.into_iter().filter(ObservedTask::is_running);
-        Some((runtime.driver(), running.map(|observed| observed.meta.task).collect()))
-    });
-    futures::future::join_all(listings).await.into_iter().flatten().collect()
+/// The tasks that run according to a runtime. An agent that was just started or was frozen may know only an old state.
+struct Listing {
+    running: BTreeSet<TaskId>,
+    /// Whether no other task runs.
+    is_complete: bool,
+}
+
+impl Listing {
+    async fn of(runtime: &dyn Runtime) -> Self {
+        let (observed, certain) = tokio::join!(
+            tokio::time::timeout(LIST_TIMEOUT, runtime.list()),
+            tokio::time::timeout(LIST_TIMEOUT, runtime.certainly_running()),
+        );
+        if let Ok(Ok(observed)) = observed {
+            let running = observed.into_iter().filter(ObservedTask::is_running);
+            return Self { running: running.map(|observed| observed.meta.task).collect(), is_complete: true };
+        }
+        // The leased tasks have just been killed, and a runtime may need long for the state of such a task.
+        let running = BTreeSet::from_iter(certain.ok().and_then(Result::ok).unwrap_or_default());
+        warn!(driver = ?runtime.driver(), confirmed = running.len(), "a runtime has not listed all tasks for a registration");
+        Self { running, is_complete: false }
+    }
+
+    /// `None` if the runtime has not said.
+    fn runs(&self, task: TaskId) -> Option<bool> {
+        Some(self.running.contains(&task)).filter(|runs| *runs || self.is_complete)
+    }
+}
+
+async fn list_running_tasks(runtimes: &Runtimes) -> BTreeMap<Driver, Listing> {
+    let listings = runtimes.iter().map(|runtime| async move { (runtime.driver(), Listing::of(&**runtime).await) });
+    futures::future::join_all(listings).await.into_iter().collect()
 }
 
 fn registration_error(address: &str, status: &Status) -> RegistrationError {

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::daemon::{self, Daemon, IMAGE, Options};
 use crate::processes;
+use crate::proxy::{DOCKER_20_10, Proxy};
 use crate::worker::{Job, Settings, Worker, ready, ready_on, wait_until};
 
 /// The pid of a container and its start time.
@@ -54,6 +55,21 @@ async fn with_live_restore_tasks_survive_a_killed_daemon() {
     worker.until_condition("runtime-down", false).await;
     assert_eq!(worker.until(&id, "running").await.container_id, report.container_id);
     assert_eq!((process(&daemon, &report).await, containers(&daemon).await), (before, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_tasks_are_found_without_a_request_that_a_container_can_hold_up() {
+    let Some((daemon, mut worker)) = ready().await else { return };
+    let (running, _) = worker.running(Job::endless(IMAGE)).await;
+    worker.fails(Job::new(IMAGE, &["false"])).await;
+    let held = worker.run(Job { is_held: true, ..Job::endless(IMAGE) }).await;
+    worker.until(&held, "starting").await;
+    // A runtime of its own, so that the proxy sees only this question.
+    let (proxy, meta) = (Proxy::start(&daemon, DOCKER_20_10), worker.meta(&running));
+    let runtime = DockerRuntime::new(worker.node, proxy.socket(), daemon.agent_dir.path());
+    assert_eq!(runtime.certainly_running().await.expect("listed"), [meta.task]);
+    let paths = proxy.paths();
+    assert!(paths.iter().all(|path| !path.contains("/containers/") || path.contains("/containers/json")), "{paths:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

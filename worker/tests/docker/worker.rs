@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
-use goat_core::model::{Inventory, TaskId, TaskState};
+use goat_core::model::{Inventory, NodeId, TaskId, TaskState};
 use goat_proto::{convert, v1};
 use goat_system::task_set::TaskSet;
 use goat_worker::fence::FenceList;
@@ -56,6 +56,7 @@ impl Settings {
 }
 
 pub struct Worker {
+    pub node: NodeId,
     pub runtime: Arc<DockerRuntime>,
     pub inventory: watch::Receiver<Inventory>,
     pub listings: Listings,
@@ -145,7 +146,8 @@ impl Worker {
         let socket = socket.unwrap_or_else(|| daemon.socket());
         let root = daemon.agent_dir.path();
         let identity = Arc::new(Identity::open(root).expect("a data directory"));
-        let runtime = Arc::new(DockerRuntime::new(identity.node_id(), socket, identity.root()).with_program(PROGRAM));
+        let node = identity.node_id();
+        let runtime = Arc::new(DockerRuntime::new(node, socket, identity.root()).with_program(PROGRAM));
         let runtimes = Runtimes::new([runtime.clone() as Arc<dyn Runtime>]);
         let (health, health_rx) = watch::channel(NodeHealth::default());
         let (tasks, journal) = (TaskSet::new("test"), Journal::new(identity.root()));
@@ -179,6 +181,7 @@ impl Worker {
         let (inventory, inventory_rx) = watch::channel(collector.collect().await);
         tasks.spawn("inventory", collector.run(inventory));
         Self {
+            node,
             runtime,
             inventory: inventory_rx,
             listings,

@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use goat_core::model::{ClusterId, Driver};
+use goat_core::model::{ClusterId, Driver, TaskId};
 use goat_worker::runtime::relay::TaskAddress;
 use goat_worker::runtime::{
     Access, CreateOutcome, Error, Event, ExecOutput, ForeignContainer, LogOptions, LogStream, ObservedTask, Runtime,
@@ -20,6 +20,8 @@ pub struct FakeRuntime {
     /// Allows a task that was asked to stop to end.
     pub may_end: Notify,
     pub foreign: Mutex<Vec<ForeignContainer>>,
+    /// The tasks that it finds running, although it cannot list them all.
+    pub running: Mutex<Vec<TaskId>>,
     /// The stopped containers' ids and grace periods.
     pub stopped: Mutex<Vec<(String, Duration)>>,
 }
@@ -76,6 +78,10 @@ impl Runtime for FakeRuntime {
 
     async fn list(&self) -> Result<Vec<ObservedTask>, Error> {
         unavailable()
+    }
+
+    async fn certainly_running(&self) -> Result<Vec<TaskId>, Error> {
+        Ok(self.running.lock().expect("not poisoned").clone())
     }
 
     async fn logs(&self, _: &TaskMeta, _: LogOptions) -> Result<LogStream, Error> {

@@ -125,6 +125,18 @@ async fn a_worker_without_a_lease_claims_only_tasks_that_were_found_running() {
 }
 
 #[tokio::test]
+async fn a_running_task_is_claimed_although_its_runtime_cannot_list_the_others() {
+    let mut other = running_record();
+    other.meta = TaskMeta { stop_grace_ms: 0, ..samples::meta(2) };
+    let unknown = other.meta.task.to_string();
+    let runtime = Arc::new(FakeRuntime { running: vec![meta().task].into(), ..FakeRuntime::default() });
+    let mut worker = Worker::with_runtime(runtime, vec![running_record(), other]).await;
+    let hello = worker.session().await.hello().await;
+    assert_eq!((hello.tasks.len(), hello.stopping, hello.unverified), (2, vec![unknown.clone()], vec![unknown]));
+    worker.stop().await;
+}
+
+#[tokio::test]
 async fn each_log_stream_has_a_connection_of_its_own() {
     let mut worker = Worker::start().await;
     let session = worker.session().await;

@@ -108,6 +108,14 @@ pub(crate) async fn ended_among(runtime: &DockerRuntime, listed: &[ContainerSumm
     Ok(ended)
 }
 
+/// Implements `Runtime::certainly_running`. An inspection waits while the daemon starts the container or cleans up after it.
+pub(crate) async fn certainly_running(runtime: &DockerRuntime) -> Result<Vec<TaskId>, Error> {
+    let listed = list_labelled(runtime, None).await?;
+    let suspects = runtime.outage.visibility.suspects(&listed).await;
+    let running = listed.iter().filter(|found| found.is_running() && !suspects.contains(&found.container_id));
+    Ok(running.map(|found| found.meta.task).collect())
+}
+
 /// This node's containers in their real state.
 pub(crate) async fn list_verified(runtime: &DockerRuntime) -> Result<Vec<ObservedTask>, Error> {
     let known: BTreeSet<TaskId> = runtime.container_ids.lock().keys().copied().collect();
