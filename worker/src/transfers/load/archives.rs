@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
 
+use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use goat_core::volumes::pg_restore;
+use lzma_rust2::XzReader;
 
 use super::is_pg_restore;
 use crate::transfers::dump::gzip;
@@ -14,6 +16,8 @@ use crate::transfers::sizes::{START_OF_POSTGRES_TAR, TAR_BLOCK_BYTES};
 /// The part of the header of pg_dump that is compared.
 const HEADER_BYTES: usize = 10;
 const CHUNK_BYTES: u64 = 1 << 20;
+/// The memory for a dump of xz, of which `xz -9` needs half. zstd has the same limit.
+const MAX_XZ_KIB: u32 = 128 << 10;
 
 /// Returns the failure of a load whose command has stopped at the end of the first archive. Blocks.
 pub(super) fn find_skipped(dump: &Path, command_line: &str) -> io::Result<Option<&'static str>> {
@@ -39,7 +43,23 @@ pub(super) fn first_block(dump: &mut File) -> io::Result<Vec<u8>> {
     dump.rewind().map(|()| block)
 }
 
-/// Damage or padding of gzip ends the content.
+/// Returns the content of a compressed dump, and `None` for any other.
+fn decompressed(dump: &mut File) -> io::Result<Option<Box<dyn Read>>> {
+    let (start, file) = (first_block(dump)?, dump.try_clone()?);
+    Ok(Some(match start[..] {
+        _ if start.starts_with(&gzip::MAGIC) => Box::new(MultiGzDecoder::new(file)),
+        // The mark of the first block follows, so that a tar archive whose first name begins with BZh is not meant.
+        [b'B', b'Z', b'h', _, 0x31, 0x41, 0x59, 0x26, ..] => Box::new(MultiBzDecoder::new(file)),
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+            Box::new(XzReader::new_mem_limit(BufReader::new(file), true, MAX_XZ_KIB))
+        }
+        // pzstd begins with a frame that is skipped.
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50, 0x2a, 0x4d, 0x18, ..] => Box::new(zstd::Decoder::new(file)?),
+        _ => return Ok(None),
+    }))
+}
+
+/// Damage or padding of a compressed dump ends the content.
 fn next_block(content: &mut impl Read) -> Vec<u8> {
     let mut block = Vec::new();
     let _ = content.take(TAR_BLOCK_BYTES).read_to_end(&mut block);
@@ -48,8 +68,7 @@ fn next_block(content: &mut impl Read) -> Vec<u8> {
 
 /// Searches all of it: a command that copies the dump to a file has read both archives, however large they are.
 fn has_further_pg_dump(mut dump: File) -> io::Result<bool> {
-    let is_packed = first_block(&mut dump)?.starts_with(&gzip::MAGIC);
-    let mut content: Box<dyn Read> = if is_packed { Box::new(MultiGzDecoder::new(dump)) } else { Box::new(dump) };
+    let mut content = decompressed(&mut dump)?.unwrap_or_else(|| Box::new(dump));
     let mut unseen = next_block(&mut content);
     // An archive of `pg_dump -Ft` has its mark after the header of its first file.
     if unseen.starts_with(START_OF_POSTGRES_TAR) {
@@ -87,8 +106,8 @@ fn reads_one_tar(command_line: &str) -> bool {
 }
 
 fn has_further_tar(mut dump: File) -> io::Result<bool> {
-    Ok(if first_block(&mut dump)?.starts_with(&gzip::MAGIC) {
-        let mut first = tar::Archive::new(MultiGzDecoder::new(dump));
+    Ok(if let Some(content) = decompressed(&mut dump)? {
+        let mut first = tar::Archive::new(content);
         first.entries()?.raw(true).all(|entry| entry.is_ok()) && begins_tar(first.into_inner())
     } else {
         let mut first = tar::Archive::new(dump);
@@ -115,17 +134,29 @@ mod tests {
 
     const START_OF_POSTGRES_ARCHIVE: &[u8] = b"PGDMP\x01\x0e\x00\x04\x08";
 
-    /// Returns the verdict, which is the same with gzip.
+    /// Returns the content as gzip, bzip2, xz and zstd pack it.
+    fn compressed(content: &[u8]) -> io::Result<[Vec<u8>; 4]> {
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        let mut bzip2 = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
+        let mut xz = lzma_rust2::XzWriter::new(Vec::new(), lzma_rust2::XzOptions::with_preset(0))?;
+        gzip.write_all(content).and(bzip2.write_all(content)).and(xz.write_all(content))?;
+        Ok([gzip.finish()?, bzip2.finish()?, xz.finish()?, zstd::encode_all(content, 1)?])
+    }
+
+    /// Returns the verdict, which is the same for a compressed dump, also in two parts and with padding.
     fn is_skipped(content: &[u8], command_line: &str) -> bool {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(content).expect("it is in memory");
-        let padded = [encoder.finish().expect("it is in memory"), vec![0; 512]].concat();
-        let [plain, packed] = [content, &padded].map(|data| {
+        let verdict = |data: &[u8]| {
             let dump = tempfile::NamedTempFile::new().expect("a temporary file");
             std::fs::write(&dump, data).expect("there is space");
             find_skipped(dump.path(), command_line).expect("it can be read").is_some()
-        });
-        assert_eq!(plain, packed, "{command_line}");
+        };
+        let [firsts, seconds] =
+            <[_; 2]>::from(content.split_at(content.len() / 2)).map(|half| compressed(half).expect("it is in memory"));
+        let plain = verdict(content);
+        for (first, second) in firsts.into_iter().zip(seconds) {
+            let packed = [first, second, vec![0; 512]].concat();
+            assert_eq!(verdict(&packed), plain, "{command_line} with {:x?}", &packed[..4]);
+        }
         plain
     }
 
