@@ -118,6 +118,12 @@ pub enum MountSource {
 }
 
 impl VolumeUser {
+    /// Returns a path of the container as a part of the volume. `None` for another place.
+    pub(crate) fn part_of(&self, name: &str, path: &Path) -> Option<PathBuf> {
+        let (target, volume) = path.ancestors().find_map(|it| self.volumes.get_key_value(it.to_str()?))?;
+        (volume.name == name).then_some(volume.subpath.join(path.strip_prefix(target).ok()?))
+    }
+
     /// Returns the refusal for a container that GOAT does not stop for the volume; `None` for a task that mounts it by name.
     pub(crate) fn refusal(&self, volume: &str) -> Option<String> {
         let reason = match self.task {

@@ -68,9 +68,7 @@ impl<'a> Server<'a> {
     /// Returns its directory as a part of this volume. `None` for another place: an application may have a Redis in its container
     /// that is meant to save nothing.
     pub fn part_of(&self, name: &str) -> Option<PathBuf> {
-        let dir = self.dir().read_link().ok()?;
-        let (target, volume) = dir.ancestors().find_map(|it| self.container.volumes.get_key_value(it.to_str()?))?;
-        (volume.name == name).then_some(volume.subpath.join(dir.strip_prefix(target).ok()?))
+        self.container.part_of(name, &self.dir().read_link().ok()?)
     }
 
     /// Returns the name of the container's main program if the stop signal ends with that.

@@ -15,13 +15,13 @@ pub(super) mod log_server;
 mod permit;
 mod ports;
 pub(super) mod redis_log;
-mod rehearsal;
 mod resolver;
 pub(super) mod resume;
 pub(super) mod seeds;
 pub(super) mod settings;
 pub(super) mod stop;
 pub(super) mod subpaths;
+mod trial_start;
 pub(super) mod volume_access;
 mod volume_owners;
 

@@ -64,10 +64,7 @@ pub(super) async fn list(machine: &Machine, name: &str) -> Result<Vec<OpenFile>,
             let describe = |descriptor: PathBuf| {
                 let link = descriptor.read_link().ok()?;
                 let in_container = PathBuf::from(link.to_str()?.trim_end_matches(" (deleted)"));
-                let (target, volume) =
-                    in_container.ancestors().find_map(|it| user.volumes.get_key_value(it.to_str()?))?;
-                let inside = in_container.strip_prefix(target).ok().filter(|_| volume.name == name)?;
-                let on_node = dir.join(&volume.subpath).join(inside);
+                let on_node = dir.join(user.part_of(&name, &in_container)?);
                 let file = descriptor.metadata().ok().filter(std::fs::Metadata::is_file)?;
                 // A file that is mounted over one of the volume is another one, too.
                 let is_own = link != in_container || on_node.metadata().is_ok_and(|it| it.ino() == file.ino());

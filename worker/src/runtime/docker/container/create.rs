@@ -11,8 +11,8 @@ use tracing::warn;
 
 use super::fill::Fill;
 use super::{
-    agent_mounts, followers, inspect, log_server, permit, ports, redis_log, rehearsal, resolver, resume, seeds,
-    subpaths, volume_owners,
+    agent_mounts, followers, inspect, log_server, permit, ports, redis_log, resolver, resume, seeds, subpaths,
+    trial_start, volume_owners,
 };
 use crate::runtime::docker::daemon::daemon_info::daemon_info;
 use crate::runtime::docker::daemon::error::DockerError;
@@ -53,8 +53,11 @@ pub(crate) async fn create_container(runtime: &DockerRuntime, request: &StartReq
         if created.is_ok() {
             runtime.unused_volumes.lock().retain(|volume| !names.contains(volume));
             fill = None;
-            resume::check_paths(runtime, request).await?;
-            rehearsal::check_successor(runtime, request).await?;
+            if request.is_for_transfer() {
+                let volumes = resume::local_volumes(runtime, request).await?;
+                resume::check_paths(runtime, request, &volumes).await?;
+                trial_start::check_successor(runtime, request, &volumes).await?;
+            }
             log_server::check_successor(runtime, request).await?;
             redis_log::check_successor(runtime, request, &name).await?;
         }

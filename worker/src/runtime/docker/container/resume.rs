@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use bollard::models::{Mount, MountType};
+use bollard::models::{Mount, MountType, Volume};
 use bollard::query_parameters as query;
 use goat_core::model::FailureReason;
 use goat_core::model::volume::bound_directory;
@@ -32,26 +32,28 @@ pub(crate) async fn image(runtime: &DockerRuntime, request: &StartRequest) -> Re
     Ok(None)
 }
 
-/// Fails if the node lacks a device of a transfer's successor, or the directory or disk behind one of its volumes.
-pub(super) async fn check_paths(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    if !request.is_for_transfer() {
-        return Ok(());
+/// Returns those of the task's volumes that exist and have the driver `local`.
+pub(super) async fn local_volumes(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<Volume>, Error> {
+    let mut volumes = Vec::new();
+    let sources = request.spec.mounts.iter().map(|mount| request.source_of(mount));
+    for name in sources.filter(|name| !name.is_empty() && !name.starts_with('/')) {
+        volumes.extend(inspect_volume(runtime, &name).await?.filter(|volume| volume.driver == "local"));
     }
+    Ok(volumes)
+}
+
+/// Fails if the node lacks a device of a transfer's successor, or the directory or disk behind one of its volumes.
+pub(super) async fn check_paths(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    volumes: &[Volume],
+) -> Result<(), Error> {
     let mut paths = Vec::new();
     // A privileged container may start without a device.
     if !request.spec.container.privileged {
         paths.extend(request.spec.container.devices.iter().map(|device| device.source.clone()));
     }
-    for mount in &request.spec.mounts {
-        let name = request.source_of(mount);
-        if name.is_empty() || name.starts_with('/') {
-            continue;
-        }
-        let volume = inspect_volume(runtime, &name).await?;
-        if let Some(volume) = volume.filter(|volume| volume.driver == "local") {
-            paths.extend(device_path(&volume.options).cloned());
-        }
-    }
+    paths.extend(volumes.iter().filter_map(|volume| device_path(&volume.options).cloned()));
     for path in paths {
         if is_missing(runtime, request, &path).await? {
             let problem = format!("the task mounts {path:?}, which does not exist on this node");

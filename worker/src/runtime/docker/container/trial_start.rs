@@ -5,12 +5,11 @@
 use std::collections::HashMap;
 
 use bollard::models::{
-    HostConfig, Mount, MountBindOptionsPropagationEnum as Propagation, MountType, MountVolumeOptions,
+    HostConfig, Mount, MountBindOptionsPropagationEnum as Propagation, MountType, MountVolumeOptions, Volume,
 };
 
 use super::{agent_mounts, dry_start, file_mounts};
 use crate::runtime::Error;
-use crate::runtime::docker::daemon::inspect_volume;
 use crate::runtime::docker::{DockerRuntime, options};
 use crate::task::StartRequest;
 
@@ -18,11 +17,12 @@ use crate::task::StartRequest;
 const SHARE_TYPES: [&str; 5] = ["nfs", "nfs4", "cifs", "smb3", "ceph"];
 
 /// Fails if the successor would not come as far as its program.
-pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequest) -> Result<(), Error> {
-    if !request.is_for_transfer() {
-        return Ok(());
-    }
-    let mut host = needs_of(request, &shares_of(runtime, request).await?);
+pub(super) async fn check_successor(
+    runtime: &DockerRuntime,
+    request: &StartRequest,
+    volumes: &[Volume],
+) -> Result<(), Error> {
+    let mut host = needs_of(request, &shares_among(volumes));
     if !depends_on_node(&host) {
         return Ok(());
     }
@@ -39,17 +39,10 @@ pub(super) async fn check_successor(runtime: &DockerRuntime, request: &StartRequ
     if start(plain).await?.is_some() { Ok(()) } else { Err(dry_start::start_error(obstacle)) }
 }
 
-/// Returns the names of the task's volumes that a server has.
-async fn shares_of(runtime: &DockerRuntime, request: &StartRequest) -> Result<Vec<String>, Error> {
-    let is_share =
-        |options: &HashMap<String, String>| options.get("type").is_some_and(|it| SHARE_TYPES.contains(&&**it));
-    let mut shares = Vec::new();
-    let sources = request.spec.mounts.iter().map(|mount| request.source_of(mount));
-    for name in sources.filter(|name| !name.is_empty() && !name.starts_with('/')) {
-        let volume = inspect_volume(runtime, &name).await?;
-        shares.extend(volume.is_some_and(|it| it.driver == "local" && is_share(&it.options)).then_some(name));
-    }
-    Ok(shares)
+/// Returns the names of the volumes that a server has.
+fn shares_among(volumes: &[Volume]) -> Vec<String> {
+    let is_share = |volume: &&Volume| volume.options.get("type").is_some_and(|it| SHARE_TYPES.contains(&&**it));
+    volumes.iter().filter(is_share).map(|volume| volume.name.clone()).collect()
 }
 
 fn needs_of(request: &StartRequest, shares: &[String]) -> HostConfig {
@@ -124,14 +117,14 @@ mod tests {
     }
 
     #[test]
-    fn a_task_with_only_volumes_of_the_node_needs_no_rehearsal() {
+    fn a_task_with_only_volumes_of_the_node_needs_no_trial_start() {
         let mounts = [("data", "/data", ""), ("", "/cache", "")];
         assert!(!depends_on_node(&needs(&mounts, &[])));
         assert!(depends_on_node(&needs(&mounts, &["data".into()])));
     }
 
     #[test]
-    fn a_rehearsal_can_change_no_volume_and_no_mount_of_the_node() {
+    fn a_trial_start_can_change_no_volume_and_no_mount_of_the_node() {
         let host =
             needs(&[("/mnt", "/mnt", "rshared"), ("data", "/mnt/data", ""), ("nas", "/media", "")], &["nas".into()]);
         let [path, data, media, share] = &host.mounts.expect("set")[..] else { panic!("four mounts") };
