@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::io::AsyncReadExt;
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio_util::io::ReaderStream;
 
 use super::error::Error;
@@ -24,11 +24,18 @@ const PART_BYTES: usize = 32 << 10;
 /// More than the two empty blocks that end an archive, with their padding to a record of 10 KiB.
 const END_BYTES: usize = 12 << 10;
 
-fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
+/// Its warnings are read, so they must be English.
+fn command() -> Command {
     let mut command = children::command("tar");
+    command.env("LC_ALL", "C").env_remove("TAR_OPTIONS");
+    command
+}
+
+fn start(action: &[&str], dir: &Path, input: Stdio, output: Stdio) -> Result<Child, Error> {
+    let mut command = command();
     command.args(["--file=-", "--numeric-owner", "--xattrs", "--xattrs-include=*"]);
     command.args(goat_tree_copy::LOCAL_ATTRIBUTES.map(|name| format!("--xattrs-exclude={name}")));
-    command.args(action).current_dir(dir).env_remove("TAR_OPTIONS");
+    command.args(action).current_dir(dir);
     command.stdin(input).stdout(output).stderr(Stdio::piped());
     children::start(command).map_err(|error| Error::permanent(format!("tar cannot be started in {dir:?}: {error}")))
 }
@@ -121,6 +128,14 @@ pub(super) async fn wait(mut child: Child) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn tar_does_not_speak_the_language_of_the_node() {
+        let mut tar = command();
+        tar.envs([("LANG", "C.UTF-8"), ("LANGUAGE", "de")]).args(["--list", "--file=/nonexistent"]);
+        let errors = String::from_utf8(tar.output().await.expect("tar runs").stderr).expect("text");
+        assert!(errors.contains("Cannot open"), "{errors}");
+    }
 
     #[test]
     fn an_old_file_under_a_new_name_fails_an_export() {
