@@ -14,7 +14,7 @@ fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 }
 
 /// Whether Redis has not completed this dump. Until then, it has the id of the process in its name.
-fn is_unfinished(dump: &Path) -> bool {
+pub(crate) fn is_unfinished(dump: &Path) -> bool {
     let id = dump.file_stem().and_then(|stem| stem.to_str()?.strip_prefix("temp-"));
     id.is_some_and(|id| id.parse::<u32>().is_ok())
 }

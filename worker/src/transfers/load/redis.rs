@@ -5,10 +5,11 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 
+use crate::redis_directory::is_unfinished;
 use crate::transfers::job::{Error, Machine, blocking};
 use crate::transfers::redis_server::Server;
 
@@ -93,7 +94,7 @@ impl FileWatch {
                 return FileState::Unchanged;
             }
             let Some(file) = event.file_name() else { continue };
-            if kind.contains(ReadFlags::MOVED_FROM) && file.to_bytes().starts_with(b"temp-") {
+            if kind.contains(ReadFlags::MOVED_FROM) && file.to_str().is_ok_and(|it| is_unfinished(Path::new(it))) {
                 // The server saves by renaming temp-PID.rdb.
                 own_rename = Some(event.cookie());
             } else if file.to_bytes() == b"dump.rdb" && own_rename != Some(event.cookie()) {
@@ -117,6 +118,7 @@ mod tests {
         for (script, is_ignored) in [
             ("echo >dump.rdb", true),
             ("echo >new; mv new dump.rdb", true),
+            ("echo >temp-load.rdb; mv temp-load.rdb dump.rdb", true),
             ("echo >dump.rdb; echo >temp-1.rdb; mv temp-1.rdb dump.rdb", true),
             ("echo >temp-1.rdb; mv temp-1.rdb dump.rdb", false),
             ("echo >dump.rdb; cat dump.rdb >/dev/null", false),
