@@ -390,7 +390,9 @@ def test_apply_names_what_happens_to_backups(cluster: Cluster, project: Project,
         return {"data": {"name": "data", "x-goat": {"backup": {"store": str(directory / store), "password_secret": "password", "pause": True}}}}
 
     project.write({"db": service("data:/data")}, volumes=volumes("nas"))
-    assert "starts empty" not in project.apply()
+    applied = project.apply()
+    assert "starts empty" not in applied
+    expect(applied, "has no schedule, so only `goatctl volume backup data` saves it")
     cluster.goatctl("volume", "backup", "data", *NOW)
     project.write({"db": service("data:/data")}, volumes=volumes("laptop"))
     expect(project.apply("--dry-run"), f'store "{directory}/nas" -> "{directory}/laptop"')

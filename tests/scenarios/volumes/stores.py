@@ -330,7 +330,8 @@ def test_a_backup_that_refers_to_damaged_contents_displaces_no_good_one(cluster:
         file.seek(1_000)
         file.write(b"damage")
     if is_rehearsed:
-        expect(cluster.refusal("volume", "restore", "data", "--as", "check", "--to", other_than(cluster.node_of("data"))), "cannot be read")
+        refusal = cluster.refusal("volume", "restore", "data", "--as", "check", "--to", other_than(cluster.node_of("data")))
+        expect(refusal, "cannot be read", "--backup ID", "rebuild-index")
     expect(cluster.refusal("volume", "backup", "data"), f"{pack.relative_to(store)} of the store is damaged", "rebuild-index")
     # No backup expires, so the store is not read again.
     expect(cluster.refusal("volume", "backup", "data", "--keep-last", 9), "of the store is damaged")

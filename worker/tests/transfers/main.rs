@@ -5,6 +5,7 @@
 mod absent_store;
 mod crash;
 mod fake_runtime;
+mod left_copies;
 mod node;
 mod retention;
 mod rewinds;

@@ -16,7 +16,7 @@ use crate::crash::{Crash, Life, run_agent};
 use crate::node::{Files, Node, files, write_files};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const LIMITS: Limits = Limits {
+pub const LIMITS: Limits = Limits {
     handshake_timeout: TIMEOUT,
     max_handshakes: 64,
     handshake_min_age: Duration::ZERO,
@@ -152,13 +152,18 @@ impl Scenario {
         if report.is_complete { Ok(()) } else { Err(report.error.clone()) }
     }
 
-    fn restore_order(&self) -> RestoreOrder {
+    pub fn restore_order(&self) -> RestoreOrder {
         RestoreOrder { environment: self.source.store_environment(), volume: "db".into(), ..RestoreOrder::default() }
     }
 }
 
 /// Runs an agent for the phase of one order. Returns its error, which is empty after a success.
 pub fn error_of(node: &Node, order: TransferOrder) -> String {
+    report_of(node, order).error
+}
+
+/// The same, with the last report.
+pub fn report_of(node: &Node, order: TransferOrder) -> TransferReport {
     let transfers = Transfers::default();
     transfers.set_orders(TransferOrders { orders: vec![order] });
     let mut reports = transfers.reports();
@@ -170,5 +175,5 @@ pub fn error_of(node: &Node, order: TransferOrder) -> String {
             () = node.run(&transfers) => unreachable!("an agent continues"),
         }
     });
-    reports.borrow()[&ID].error.clone()
+    reports.borrow()[&ID].clone()
 }
