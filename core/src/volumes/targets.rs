@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::groups::{binding_names, linked_volumes, slots_mounting};
 use super::node_data::stands_for;
-use super::transfers::{MoveRequest, check_restore, check_target, ready_copy_of_writers, volumes_to_move};
+use super::transfers::{MoveRequest, check_restore, check_target, ready_copy_of_writers, tied_use, volumes_to_move};
 use crate::codec::LIVES_FORMAT;
 use crate::model::transfer::{BackupReference, Transfer, TransferChange, TransferWork};
 use crate::model::{Availability, Node, NodeId, NodeState, TransferId, Volume, text, volume};
@@ -199,7 +199,11 @@ pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference
     let used: Vec<&Volume> = state.volumes().copies(name.to_owned()).filter(|copy| !copy.is_spare).collect();
     if used.len() > 1 {
         let nodes = text::list(used.iter().map(|copy| &copy.node_name));
-        return Err(format!("{nodes} have a volume {name} each; name the one that gets the files with --to"));
+        let is_only_tied = used.iter().filter(|copy| !copy.is_untied).count() == 1;
+        let tied = tied_use(state, name).filter(|_| is_only_tied);
+        let hint =
+            tied.map(|(service, home)| format!("; {service} uses that on {}", home.node_name)).unwrap_or_default();
+        return Err(format!("{nodes} have a volume {name} each; name the one that gets the files with --to{hint}"));
     }
     let volumes = [name.to_owned()];
     let slots = slots_mounting(state, &volumes);

@@ -6,7 +6,8 @@ use std::path::Path;
 
 use super::commands::{candidates, check_load, check_subpaths, command_service, is_step, overlaps, writes};
 use super::groups::{
-    StoppedSlot, companion, companion_on, companion_slots, slots_moving, slots_stopped_by, untied_service,
+    StoppedSlot, companion, companion_on, companion_slots, slots_mounting, slots_moving, slots_stopped_by,
+    untied_service,
 };
 use super::node_data::{check_idle_paths, left_path_text, unmounted_image_volumes};
 use super::{schedules, stops, turns};
@@ -156,6 +157,7 @@ pub(super) fn volumes_to_move(state: &State, request: &MoveRequest) -> Result<Ve
 /// volumes of a lost node are restored one after the other.
 pub fn check_restore(state: &State, volumes: &[String], node: &Node) -> Result<(), String> {
     volumes.iter().try_for_each(|name| check_reaches_writers(state, name, node))?;
+    volumes.iter().try_for_each(|name| check_ties_no_second_copy(state, name, node))?;
     let is_moved = state.tasks_mounting(volumes).any(|task| task.node != Some(node.id));
     let is_placeable = companion(state, volumes, Some(node.id)).is_none();
     let is_other_home =
@@ -178,6 +180,26 @@ fn check_reaches_writers(state: &State, name: &str, node: &Node) -> Result<(), S
     }
     Err(format!(
         "the tasks that write {name} would stay with its copy on {0}, and {1} has only that of a reader; use `--to {0}`",
+        home.node_name, node.name
+    ))
+}
+
+/// Returns the name of a service whose tasks are tied to a copy, and that copy, unless its node is down.
+pub(super) fn tied_use<'a>(state: &'a State, name: &str) -> Option<(&'a str, &'a Volume)> {
+    let is_up = |copy: &Volume| state.node(copy.node).is_some_and(|node| node.state != NodeState::Down);
+    let home = state.volumes().copies(name.to_owned()).find(|copy| !copy.is_spare && !copy.is_untied && is_up(copy))?;
+    let (_, spec) = slots_mounting(state, &[name.to_owned()]).into_iter().find(|(task, _)| task.is_wanted())?;
+    Some((&spec.name, home))
+}
+
+/// Refuses to fill the copy of an untied writer while tasks are tied to another one. Their successors would tie both, even if the
+/// transfer failed, and later tasks could start with either.
+fn check_ties_no_second_copy(state: &State, name: &str, node: &Node) -> Result<(), String> {
+    let is_untied = state.volumes().get(name, node.id).is_some_and(|copy| copy.is_untied && !copy.is_spare);
+    let Some((service, home)) = tied_use(state, name).filter(|_| is_untied) else { return Ok(()) };
+    Err(format!(
+        "{service} uses the copy of {name} on {0}, and {1} has one that another service has created; use `--to {0}`, or scale \
+         {service} to 0 first",
         home.node_name, node.name
     ))
 }

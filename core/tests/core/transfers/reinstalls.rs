@@ -188,6 +188,29 @@ fn a_restore_fills_the_copy_of_a_reader_only_if_that_of_the_writer_is_lost() {
 }
 
 #[test]
+fn a_restore_fills_the_copy_of_an_untied_writer_only_while_no_task_is_tied_to_another() {
+    let check = |leader: &Leader, node| {
+        check_restore(&leader.state, &["data".to_owned()], leader.state.node(node).expect("it has joined"))
+    };
+    let changes: [fn(&mut Leader); 2] = [
+        |leader| lose(leader, SOURCE),
+        |leader| {
+            leader.update(DB, |spec| spec.mode = Mode::Replicated { replicas: 0 });
+            leader.run_workers();
+        },
+    ];
+    for change in changes {
+        let mut leader = with_schedule(BackupMethod::Pause);
+        leader.start(2, ServiceSpec { name: "tool".into(), mode: Mode::Global, ..mounting("data", 1) });
+        assert!(restore_target(&leader.state, "data", None).is_err_and(|text| text.ends_with("uses that on w1")));
+        assert!(check(&leader, TARGET).is_err_and(|text| text.contains("use `--to w1`, or scale")));
+        assert_eq!(check(&leader, SOURCE), Ok(()));
+        change(&mut leader);
+        assert_eq!(check(&leader, TARGET), Ok(()));
+    }
+}
+
+#[test]
 fn a_restore_works_while_only_a_global_reader_runs() {
     let mut leader = with_schedule(BackupMethod::Pause);
     leader.done(Action::RemoveService { id: DB });
