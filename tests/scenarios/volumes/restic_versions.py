@@ -91,3 +91,18 @@ def test_the_data_of_a_backup_stays_if_the_store_refuses_to_delete_it(cluster: C
     (cluster.files("data") / "db").write_text("more rows")
     expect(cluster.refusal("volume", "backup", "data"), "old ones were not deleted")
     assert restic(store, "dump", first["id"], "/_data/db") == "rows"
+
+
+def test_a_rewritten_backup_does_not_pass_for_its_original(cluster: Cluster, directory: Path) -> None:
+    store, newer = directory / "store", installed("restic")
+    (cluster.files("data") / "db.log").write_text("r")
+    cluster.goatctl(*backup(store), "--keep-last", 2)
+    (original,) = [row["id"] for row in cluster.read("volume", "backups", "data")]
+    # The order of restic's list depends on the random ids.
+    for _ in range(6):
+        run(newer, "--no-cache", "--repo", store, "rewrite", "--exclude", "*.log", original, env={"RESTIC_PASSWORD": PASSWORD})
+    cluster.goatctl("volume", "restore", "data", "--force", "--monitor", "0")
+    assert (cluster.files("data") / "db.log").read_text() == "r"
+    cluster.goatctl(*backup(store))
+    ids = [row["id"] for row in cluster.read("volume", "backups", "data")]
+    assert original in ids and len(ids) == 8

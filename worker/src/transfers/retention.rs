@@ -1,6 +1,8 @@
 //! The last phase of a backup: compares it with the earlier ones of its volume, and deletes those that have expired.
 //! [`goat_core::volumes::catalogue`] decides.
 
+use std::collections::BTreeSet;
+
 use goat_core::model::backup::Retention;
 use goat_proto::v1::BackupOrder;
 use goat_proto::v1::transfer_order::Work;
@@ -125,6 +127,9 @@ fn take_repeated(snapshots: &mut Vec<Snapshot>, cluster: &str) -> Vec<Snapshot> 
 async fn list(job: &Job<'_>, restic: &Restic<'_>, name: &str) -> Result<Vec<Snapshot>, Error> {
     // The cache has a snapshot as it was sent, even if the store has kept only a part.
     let mut snapshots = restic.without_cache().snapshots(name).await?;
+    // A variant neither counts nor expires while its original exists: the user may be about to delete that.
+    let original_times = BTreeSet::from_iter(snapshots.iter().filter(|it| !it.is_variant()).map(Snapshot::at_ms));
+    snapshots.retain(|it| !it.is_variant() || !original_times.contains(&it.at_ms()));
     let saved = job.progress();
     // An agent that has restarted does not know the size.
     if !saved.snapshot.is_empty()

@@ -25,6 +25,8 @@ const TIME_TAG: &str = "at=";
 const CONFIRMED_TAG: &str = "confirmed";
 const EXTRA_TAG: &str = "extra";
 const OTHER_COMMAND_TAG: &str = "other-command";
+/// `restic rewrite` and `restic repair snapshots` add one of these if they keep the original.
+const VARIANT_TAGS: [&str; 2] = ["rewrite", "repaired"];
 
 #[derive(Debug, Deserialize)]
 pub(in crate::transfers) struct Snapshot {
@@ -91,12 +93,12 @@ pub(in crate::transfers) fn use_tag(fencing_token: u64) -> String {
 }
 
 impl Snapshot {
-    /// Returns the backups of a list, oldest first.
+    /// Returns the backups of a list, oldest first. A variant comes before its original, and so is restored only if it is named.
     pub(super) fn parse(list: &str) -> Result<Vec<Self>, Error> {
         let parsed: Result<Option<Vec<Self>>, _> = serde_json::from_str(list);
         let parsed = parsed.map_err(|error| Error::permanent(format!("restic's list of backups: {error}")))?;
         let mut snapshots = parsed.unwrap_or_default();
-        snapshots.sort_by_key(Self::at_ms);
+        snapshots.sort_by_key(|it| (it.at_ms(), !it.is_variant()));
         Ok(snapshots)
     }
 
@@ -114,6 +116,11 @@ impl Snapshot {
     /// Whether a repair may have cut this backup, whose size only a later restic can read.
     pub fn may_be_cut(&self) -> bool {
         !self.original.is_empty() && self.has_life() && self.recorded_bytes().is_none()
+    }
+
+    /// Whether a user has made it from another backup. It has the time and the tags of that one, but may lack files.
+    pub fn is_variant(&self) -> bool {
+        VARIANT_TAGS.iter().any(|tag| self.has_tag(tag))
     }
 
     fn value(&self, key: &str) -> &str {
