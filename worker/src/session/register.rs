@@ -249,7 +249,9 @@ impl Listing {
         }
         // The leased tasks have just been killed, and a runtime may need long for the state of such a task.
         let running = BTreeSet::from_iter(certain.ok().and_then(Result::ok).unwrap_or_default());
-        warn!(driver = ?runtime.driver(), confirmed = running.len(), "a runtime has not listed all tasks for a registration");
+        if !running.is_empty() {
+            info!(driver = ?runtime.driver(), running = running.len(), "a runtime has listed only its running tasks in time");
+        }
         Self { running, is_complete: false }
     }
 
