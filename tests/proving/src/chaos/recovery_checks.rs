@@ -15,7 +15,7 @@ use super::environment::{Environment, UnexpectedExit};
 use super::fault_schedule::ClusterVariant;
 use super::history_checks::{check_history, read_final_state, read_logs};
 use super::liveness_checks::LivenessChecks;
-use super::services::CRASHING;
+use super::services::{CHANGING, CRASHING};
 use super::{PositiveControl, Report, heal, replica_state};
 use crate::history::Response;
 use crate::workload::Workload;
@@ -111,6 +111,7 @@ async fn wait_for_recovery(
             futures::future::join(wait_for_crash_loop(environment), wait_for_changes(environment, changes)).await;
         violations.extend(crashes?);
         changed?;
+        wait_for_last_update(environment).await?;
         anyhow::Ok(checks.wait_until_healthy(RECOVERY_TIMEOUT).await?)
     };
     tokio::select! {
@@ -129,6 +130,20 @@ async fn wait_for_changes(environment: &Environment<'_>, changes: impl Future<Ou
         let waiting = &environment.deployments.findings().waiting;
         anyhow::anyhow!("services have not settled {} s after the faults: {waiting:?}", RECOVERY_TIMEOUT.as_secs())
     })
+}
+
+/// Waits until the update of the changing service has reached all slots. Between two of them, the cluster looks healthy.
+async fn wait_for_last_update(environment: &Environment<'_>) -> anyhow::Result<()> {
+    let is_updated = async || {
+        let mut services = environment.client.services().await?.into_iter();
+        let service = services.find(|it| it.spec.as_ref().is_some_and(|spec| spec.name == CHANGING));
+        let mut running = environment.client.tasks(false).await?;
+        running.retain(|task| task.service == CHANGING && task.state == "running");
+        let is_done = service.is_none_or(|it| running.iter().all(|task| task.spec_version == it.spec_version));
+        anyhow::ensure!(is_done, "{CHANGING} has outdated tasks {} s after the faults", RECOVERY_TIMEOUT.as_secs());
+        Ok(())
+    };
+    Patience::new(RECOVERY_TIMEOUT, POLL_INTERVAL).retry(is_updated).await
 }
 
 /// Waits until the failing service has used up its attempts, and removes it.
