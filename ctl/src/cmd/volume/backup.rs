@@ -185,7 +185,18 @@ fn shell_operator(command: &[String]) -> Option<&String> {
     command.iter().find(|word| !word.contains(char::is_whitespace) && is_operator(word))
 }
 
+/// Returns the variable that a shell would set for the program.
+fn leading_variable(command: &[String]) -> Option<&str> {
+    command.first()?.split_once('=').map(|(variable, _)| variable).filter(|it| !it.contains('/'))
+}
+
 fn warn_about_operator(name: &str, command: &[String]) {
+    if let Some(variable) = leading_variable(command) {
+        print_stderr(&format!(
+            "warning: the commands of {name} run without a shell, so one that begins with {variable:?} fails, and `goatctl status` \
+             then shows its value; give the service that variable, or write `env` before it"
+        ));
+    }
     if let Some(word) = shell_operator(command) {
         print_stderr(&format!(
             "warning: the commands of {name} run without a shell, so {word:?} is only an argument; for an operator, write `sh -c '...'`"
@@ -466,6 +477,15 @@ pub async fn overview(context: &CommandContext, node: Option<String>, store: Sto
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_first_word_sets_a_variable() {
+        for (line, variable) in
+            [("PGPASSWORD=a/b pg_dump", Some("PGPASSWORD")), ("env A=b pg_dump", None), ("/opt/v=1/dump", None)]
+        {
+            assert_eq!(leading_variable(&shlex::split(line).expect("its quotes are closed")), variable, "{line}");
+        }
+    }
 
     #[test]
     fn an_operator_is_found_only_outside_of_a_script() {
