@@ -456,15 +456,24 @@ def test_a_restore_names_each_copy_of_an_earlier_cluster(cluster: Cluster, proje
 
 
 def test_the_volumes_of_an_earlier_cluster_are_found_under_each_kind_of_name(cluster: Cluster, project: Project, directory: Path) -> None:
-    for name in ("shop__copy.uploads", "own-1", "own-2"):
+    for name in ("shop__copy.uploads", "own-1", "own-2", "shop-queue.1_data", "shop-mail-files"):
         create_with_docker(cluster, name, name, "w3")
     store = ["--store", directory / "store", "--password-secret", "password"]
     expect(cluster.refusal("volume", "restore", "own-1", *store), "w3 has a Docker volume own-1")
     services = {"web": service("./uploads:/data"), "db": service("own:/data", deploy={"replicas": 2})}
-    project.write(services, volumes={"own": {"name": "own-{{.Task.Slot}}"}})
+    services |= {"queue": service("queue:/data"), "mail": service("mail:/data")}
+    names = {"own": "own-{{ .Task.Slot }}", "queue": "{{.Task.Name}}_data", "mail": "{{.Service.Name}}-files"}
+    project.write(services, volumes={key: {"name": name} for key, name in names.items()})
     project.apply()
-    found = [cluster.goatctl("exec", f"shop-{task}", "cat", "/data/db") for task in ("web.1", "db.1", "db.2")]
-    assert found == ["shop__copy.uploads", "own-1", "own-2"]
+    found = [cluster.goatctl("exec", f"shop-{task}", "cat", "/data/db") for task in ("web.1", "db.1", "db.2", "queue.1", "mail.1")]
+    assert found == ["shop__copy.uploads", "own-1", "own-2", "shop-queue.1_data", "shop-mail-files"]
+
+
+def test_the_name_of_a_project_may_be_given_as_to_compose(cluster: Cluster, project: Project) -> None:
+    create_with_docker(cluster, "my_app_data", "rows", "w3")
+    project.write({"db": service("data:/data")}, volumes={"data": {}})
+    project.apply("-p", "my_app")
+    assert cluster.goatctl("exec", "my-app-db.1", "cat", "/data/db") == "rows"
 
 
 @pytest.mark.full

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::findings::Findings;
 use super::left_copies::{self, FoundCopy};
 use crate::client::{Client, NodeOperationsClient, StacksClient, new_request_id};
-use crate::cmd::changed_mounts::{earlier_copy_warning, several_copies_warning};
+use crate::cmd::changed_mounts::{earlier_copy_warning, several_copies_warning, source_of};
 use crate::cmd::clients::identify;
 use crate::cmd::node::{has_docker, is_replaced};
 use crate::cmd::volume_sizes;
@@ -42,10 +42,8 @@ pub async fn find(
     specs: &[&ServiceSpec],
     findings: &mut Findings,
 ) -> Result<Vec<Found>, Failure> {
-    let names_of = |spec| mounts::binding_mounts(spec).map(|mount| &mount.source).filter(|name| !name.contains("{{"));
-    let mut unknown: BTreeSet<&String> = specs.iter().copied().flat_map(names_of).collect();
-    let of_slots: Vec<String> = specs.iter().flat_map(|spec| names_in_slots(spec)).collect();
-    unknown.extend(&of_slots);
+    let tying = Vec::from_iter(specs.iter().flat_map(|spec| tying_names(spec)));
+    let mut unknown = BTreeSet::from_iter(&tying);
     let local = specs.iter().flat_map(|spec| mounts::local_mounts(spec)).map(|mount| &mount.source);
     unknown.extend(local.filter(|name| stack.external_volumes.contains(*name) && !name.contains("{{")));
     if unknown.is_empty() || stack.rules == Rules::First {
@@ -56,8 +54,8 @@ pub async fn find(
         findings.warn(warning);
     }
     for spec in specs.iter().copied() {
-        for name in names_of(spec) {
-            if let Some(warning) = several_copies_warning(&context.client, spec, name, &recorded).await {
+        for name in sources(spec).filter(|name| !name.contains("{{")) {
+            if let Some(warning) = several_copies_warning(&context.client, spec, &name, &recorded).await {
                 findings.warn(warning);
             }
         }
@@ -75,7 +73,7 @@ pub async fn find(
         let nodes_of = |name: &String| -> BTreeSet<&str> {
             recorded.iter().filter(|it| it.name == *name).map(|it| &*it.node).collect()
         };
-        let of_first_slot = Vec::from_iter(mounts::binding_mounts(spec).map(|mount| mount.source.replace(SLOT, "1")));
+        let of_first_slot = Vec::from_iter(sources(spec).map(|source| source.replace(SLOT, "1")));
         let placed: BTreeMap<_, _> =
             of_first_slot.iter().map(|name| (name, nodes_of(name))).filter(|(_, nodes)| !nodes.is_empty()).collect();
         if placed.values().cloned().reduce(|a, b| &a & &b).is_some_and(|common| common.is_empty()) {
@@ -91,13 +89,18 @@ pub async fn find(
     Ok(found)
 }
 
-/// Returns the volumes that the first replicas have for themselves, such as the anonymous ones of a Compose file.
-fn names_in_slots(spec: &ServiceSpec) -> Vec<String> {
+/// Returns the sources that tie the tasks of a service, with its name filled in, and one spelling of the other placeholders.
+fn sources(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    mounts::binding_mounts(spec).map(|mount| source_of(mount, spec))
+}
+
+/// Returns their names, as far as they are known. Of the volumes that each replica has for itself, those of the first ones.
+fn tying_names(spec: &ServiceSpec) -> Vec<String> {
     let mut names = Vec::new();
-    for mount in mounts::binding_mounts(spec).filter(|mount| mount.source.contains(SLOT)) {
-        let slots = 1..=spec.replicas().min(MAX_SEARCHED_SLOTS);
+    for source in sources(spec) {
+        let slots = if source.contains(SLOT) { spec.replicas().min(MAX_SEARCHED_SLOTS) } else { 1 };
         names.extend(
-            slots.map(|slot| mount.source.replace(SLOT, &slot.to_string())).filter(|name| !name.contains("{{")),
+            (1..=slots).map(|slot| source.replace(SLOT, &slot.to_string())).filter(|name| !name.contains("{{")),
         );
     }
     names
@@ -201,9 +204,7 @@ impl<'a> Places<'a> {
     /// Returns the node whose volume tasks will use, if that is certain.
     fn choose(&self, stack: &Stack, name: &str, findings: &mut Findings) -> Result<Option<&'a Node>, Failure> {
         let specs = || stack.services.iter().map(|service| &service.spec);
-        let is_tied = |spec: &ServiceSpec| {
-            mounts::binding_mounts(spec).any(|it| it.source == name) || names_in_slots(spec).iter().any(|it| it == name)
-        };
+        let is_tied = |spec: &ServiceSpec| tying_names(spec).iter().any(|it| it == name);
         let tied: Vec<_> = specs().filter(|spec| is_tied(spec)).collect();
         if self.with.is_empty() {
             return self.check_absent(stack, name, !tied.is_empty(), findings).map(|()| None);

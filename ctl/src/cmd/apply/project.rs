@@ -30,7 +30,8 @@ pub async fn load(context: &CommandContext, args: &ApplyArgs) -> Result<Stack, F
     let first = Project::load(&Invocation { has_first_rules: true, ..invocation });
     let name = |project: &Result<Project, Error>| {
         let given = project.as_ref().map(|project| dns_label(&project.given_name));
-        args.stack.clone().unwrap_or_else(|| given.unwrap_or_default())
+        // The volumes keep the underscore that Compose allows.
+        args.stack.as_ref().map_or_else(|| given.unwrap_or_default(), |name| name.replace('_', "-"))
     };
     let (own_name, first_name) = (name(&composed), name(&first));
     let mut target = Target { stack: first_name.clone(), first_name, rules: Rules::First, ..Target::default() };
