@@ -247,9 +247,9 @@ async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
     // A volume is complete only when the transfer that has created it is over.
     let staged: BTreeSet<String> =
         volumes.iter().filter_map(|volume| volume.labels.get(labels::STAGING).cloned()).collect();
-    volumes.retain(|volume| {
-        is_reported(volume) && volume.labels.get(labels::TRANSFER).is_none_or(|id| !staged.contains(id))
-    });
+    volumes.retain(|volume| volume.labels.get(labels::TRANSFER).is_none_or(|id| !staged.contains(id)));
+    let reported = tokio::task::spawn_blocking(move || Vec::from_iter(volumes.into_iter().filter(is_reported))).await;
+    let mut volumes = reported.map_err(|panic| Error::agent(panic.to_string()))?;
     let is_own = |labels: &HashMap<String, String>| labels.get(labels::NODE) == Some(&own);
     let mut held = BTreeSet::new();
     if !volumes.iter().all(|volume| is_own(&volume.labels)) {
@@ -276,13 +276,13 @@ async fn refresh(runtime: &DockerRuntime) -> Result<bool, Error> {
     Ok(is_complete)
 }
 
-/// Whether a volume may be a named one with data on this machine.
+/// Whether a volume may be a named one with data on this machine. An anonymous one becomes that when a spec names it. Blocks.
 fn is_reported(found: &Volume) -> bool {
     found.driver == "local"
-        && !volume::is_anonymous_name(&found.name)
         && !found.labels.contains_key(labels::TASK)
         && !found.labels.contains_key(labels::STAGING)
         && volume::is_volume_name(&found.name)
+        && (!volume::is_anonymous_name(&found.name) || volume_records::is_marked(found))
 }
 
 /// Returns as many volumes as a report may have, those with a cluster's label first.
