@@ -19,7 +19,7 @@ use crate::membership::is_quorum;
 use crate::model::{ManagerRole, Mode, NodeId, NodeState, OnDisconnect, Resources, ServiceId, Task, TaskState, Volume};
 use crate::state::command::{Action, Refusal};
 use crate::state::{Service, State};
-use crate::volumes::groups::untied_service;
+use crate::volumes::groups::is_per_node;
 use model::Model;
 
 pub use findings::{Finding, FindingKind};
@@ -138,8 +138,7 @@ impl Predictor {
     /// Returns the cluster after all volumes that can move have left a node, or why one of them cannot.
     pub fn without_volumes_on(&self, node: NodeId) -> Result<Self, String> {
         let mut changed = self.clone();
-        let is_movable =
-            |row: &&Volume| row.node == node && !row.is_spare && untied_service(self.state(), &row.name).is_none();
+        let is_movable = |row: &&Volume| row.node == node && !row.is_spare && !is_per_node(self.state(), row);
         for row in self.state().volumes().after(None).filter(is_movable) {
             changed.base.move_away(&row.name, node)?;
         }

@@ -146,7 +146,7 @@ pub fn volume(state: &State, row: &Volume) -> v1::Volume {
         is_left_over: row.is_spare && !has_copy_in_use,
         is_made_for_reader: row.is_made_for_reader() && !row.is_diverged,
         is_older_than_backup: state.is_older_than_backup(row) && !row.has_own_data(),
-        is_per_node: goat_core::volumes::groups::untied_service(state, &row.name).is_some(),
+        is_per_node: goat_core::volumes::groups::is_per_node(state, row),
         services: state
             .services_mounting(&row.name)
             .take(MAX_SHOWN_SERVICES)

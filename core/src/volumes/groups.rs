@@ -83,6 +83,15 @@ pub fn untied_service<'a>(state: &'a State, name: &'a str) -> Option<&'a Service
     })
 }
 
+/// Whether a copy belongs to its node: a service has one on each node, and none is tied to this one.
+pub fn is_per_node(state: &State, copy: &Volume) -> bool {
+    let is_tied = |service: &Service| {
+        !service.removed && volume::binding_mounts(&service.spec).any(|it| may_be_named(it, &service.spec, &copy.name))
+    };
+    untied_service(state, &copy.name).is_some()
+        && (copy.is_untied || copy.is_spare || !state.services_mounting(&copy.name).any(is_tied))
+}
+
 /// Returns a volume that a service needs next to one of these, and that would stay on another node than `to`.
 pub(super) fn companion(state: &State, volumes: &[String], to: Option<NodeId>) -> Option<(String, String)> {
     companion_on(state, volumes, |copy| Some(copy.node) != to)

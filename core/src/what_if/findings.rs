@@ -10,7 +10,7 @@ use crate::model::{Driver, Mode, Node, NodeState, PullPolicy, ServiceSpec, Volum
 use crate::scheduler::NO_NODE_FITS;
 use crate::state::State;
 use crate::state::command::Action;
-use crate::volumes::groups::untied_service;
+use crate::volumes::groups::is_per_node;
 use crate::volumes::node_data::unmounted_image_volume;
 use crate::volumes::targets::user_with_device;
 
@@ -165,7 +165,7 @@ impl Search<'_> {
             return Some(Finding::new(FindingKind::Volume, path, text, remedy));
         }
         let name = &row.name;
-        if untied_service(self.state, name).is_some() {
+        if is_per_node(self.state, row) {
             return None;
         }
         // The backups of an earlier life do not have this data.

@@ -193,6 +193,20 @@ fn the_volume_of_a_job_without_a_backup_counts_as_unsaved() {
 }
 
 #[test]
+fn a_global_reader_does_not_hide_the_only_copy_of_a_job() {
+    let job = ServiceSpec { job: Some(Job::default()), ..mounting("data", 1) };
+    let mut leader = crate::transfers::running(restarting(RestartCondition::No, job));
+    leader.end_newest(crate::transfers::DB, 1, TaskState::Complete);
+    let mut reader = ServiceSpec { name: "reader".into(), mode: Mode::Global, ..mounting("data", 1) };
+    reader.mounts[0].read_only = true;
+    leader.start(9, reader);
+    let is_unsaved = |node| without(&leader, node).findings.iter().any(|finding| finding.is_unsaved);
+    assert_eq!((is_unsaved("w1"), is_unsaved("w2")), (true, false));
+    let refusal = predictor(&leader).without_volumes_on(W1).map(drop).expect_err("the job needs the volume");
+    assert!(refusal.contains("reader does not follow the volume data"), "{refusal}");
+}
+
+#[test]
 fn a_volume_that_only_the_image_declares_is_named_unless_the_service_mounts_it() {
     for (spec, count) in [(spec("queue", 1), 1), (mounting("data", 1), 0)] {
         let mut leader = Leader::new();

@@ -90,7 +90,7 @@ async fn warn_about_only_copies(client: &Client, node: &str) -> Result<(), Failu
     let mut volumes = KnownData::list(client).await?;
     volumes.retain(|copy| !copy.is_spare);
     let is_only_copy = |copy: &&Volume| volumes.iter().filter(|other| other.name == copy.name).count() == 1;
-    let here = volumes.iter().filter(|copy| copy.is_per_node && (copy.node == node || copy.node_id == node));
+    let here = volumes.iter().filter(|copy| copy.node == node || copy.node_id == node);
     let left: Vec<&Volume> = here.filter(is_only_copy).collect();
     if left.is_empty() {
         return Ok(());

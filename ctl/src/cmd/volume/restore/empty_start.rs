@@ -102,7 +102,7 @@ fn check_has_no_earlier_copy(lost: &Volume, volumes: &[Volume]) -> Result<(), Fa
     }
     if let Some(spare) = spares.first() {
         let on = &spare.node;
-        let reader = if lost.is_per_node { "; first remove the service that reads it on every node" } else { "" };
+        let reader = if spare.is_per_node { "; first remove the service that reads it on every node" } else { "" };
         let removal = format!(
             "`goatctl volume rm {name} --node {on}` (it needs --force, and also --forget if that node is lost{reader})"
         );
