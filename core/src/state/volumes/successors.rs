@@ -64,13 +64,20 @@ impl State {
     }
 
     /// Returns the node on which a transfer has stopped the task's slot, if nothing has run in it since. A pause, a full disk
-    /// or a constraint would not have ended that task, so they do not keep this one away.
+    /// or a constraint would not have ended that task, so they do not keep this one away. Nor does a pause keep away a client
+    /// that has ended for lack of its server.
     pub fn resumes_on(&self, task: &Task) -> Option<NodeId> {
         if self.format() < LIVES_FORMAT {
             return None;
         }
         let last = self.last_start(task)?;
-        last.node.filter(|_| last.stop_cause == Some(Cause::Transfer))
+        last.node.filter(|_| last.stop_cause == Some(Cause::Transfer) || self.is_client_on_paused_node(last))
+    }
+
+    fn is_client_on_paused_node(&self, ended: &Task) -> bool {
+        matches!(ended.state, TaskState::Failed | TaskState::Complete)
+            && ended.node.and_then(|id| self.node(id)).is_some_and(|node| node.availability == Availability::Pause)
+            && self.service(ended.service).is_some_and(|service| self.may_lack_server(service, ended))
     }
 
     /// Returns the node of the slot's volume, or else of its last task, if the task may start there despite disk pressure. Such a restart

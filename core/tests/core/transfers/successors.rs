@@ -452,3 +452,24 @@ fn a_restore_starts_a_server_that_was_given_up_but_no_migration() {
         assert_eq!(leader.picture(DB), [picture]);
     }
 }
+
+#[test]
+fn a_client_returns_to_a_paused_node_only_if_a_transfer_has_stopped_its_server() {
+    for (has_backup, expected) in [(true, TaskState::Running), (false, TaskState::Pending)] {
+        let in_stack = |spec| ServiceSpec { labels: [(STACK_LABEL.into(), "shop".into())].into(), ..spec };
+        let mut leader = Leader::new();
+        leader.register(Registration::current(SOURCE.bits()));
+        leader.start(1, in_stack(mounting("data", 1)));
+        let client = leader.start(2, in_stack(ServiceSpec { name: "client".into(), ..mounting("out", 1) }));
+        let mut leader = scheduled(leader, BackupMethod::Stop);
+        pause(&mut leader);
+        if has_backup {
+            follow_schedule(&mut leader, 1);
+            advance_to(&mut leader, TransferPhase::Copying);
+        }
+        leader.fail(leader.newest(client, 1).id, "exit");
+        leader.settle_after(60_000);
+        leader.run_workers();
+        assert_eq!(leader.newest(client, 1).state, expected);
+    }
+}
