@@ -58,8 +58,11 @@ pub fn describe(counts: &[FilterCount]) -> String {
 /// contain this form. It does not change when one more node is rejected for the same reasons or loses contact, so that such
 /// an event does not rewrite every pending task.
 pub fn describe_reasons(counts: &[FilterCount]) -> String {
+    // A paused node that has passed the filter of volumes is the one that the task waits for.
+    let is_tied = counts.iter().any(|count| count.filter == Filter::Volume.as_str());
     let is_passing = |count: &FilterCount| {
-        [Filter::Ready, Filter::Active, Filter::Unpaused].map(Filter::as_str).contains(&count.filter)
+        [Filter::Ready, Filter::Active].map(Filter::as_str).contains(&count.filter)
+            || (count.filter == Filter::Unpaused.as_str() && !is_tied)
     };
     let mut lasting: Vec<FilterCount> = counts.iter().filter(|count| !is_passing(count)).cloned().collect();
     if lasting.is_empty() {

@@ -234,6 +234,12 @@ pub fn restore_target(state: &State, name: &str, wanted: Option<&BackupReference
         )
     });
 
+    // A pause ends soon, and a node that is ready is not left for one that some of the services cannot use.
+    if let Some(home) = nodes.first().copied().filter(|node| used.iter().any(|copy| copy.node == node.id)) {
+        let may_leave = home.availability != Availability::Pause;
+        nodes.retain(|node| node.id == home.id || (may_leave && unfit_reason(state, &volumes, node).is_none()));
+    }
+
     // `--force` is about the copy in use. Only `--to` names another one that may have unsaved data.
     let newer = state.copies_newer_than_backup(name, wanted).map(|copy| (copy, "may be newer than the backup"));
     let diverged =

@@ -94,11 +94,15 @@ pub fn check_target(state: &State, volumes: &[String], node: &Node) -> Result<()
             return Err(format!(
                 "{name} cannot run on {}, which is among the nodes that are rejected: {reason}{}",
                 node.name,
-                remedy_for_waiting_update(state, task, node).unwrap_or_default()
+                remedy_for_waiting_update(state, task, node).or_else(|| remedy_for_pause(node)).unwrap_or_default()
             ));
         }
     }
     Ok(())
+}
+
+fn remedy_for_pause(node: &Node) -> Option<String> {
+    (node.availability == Availability::Pause).then(|| format!("; run `goatctl node activate {}` first", node.name))
 }
 
 /// Returns the way out if only the constraints of an update allow a node. A transfer starts the spec that it has stopped, since a

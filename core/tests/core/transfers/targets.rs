@@ -438,3 +438,15 @@ fn a_volume_without_a_service_is_restored_on_the_node_that_it_names() {
         assert_eq!(restore_target(&leader.state, name, None), Ok(node), "{name}");
     }
 }
+
+#[test]
+fn a_restore_does_not_leave_a_paused_node_by_itself() {
+    let mut leader = with_schedule(BackupMethod::Pause);
+    leader.done(Action::SetAvailability { node: SOURCE, availability: Availability::Pause });
+    leader.fail(leader.newest(DB, 1).id, "exit");
+    leader.settle_after(60_000);
+    assert_eq!(leader.newest(DB, 1).error.as_deref(), Some("no node fits: without the volume data (on w1), paused"));
+    let refusal = forced_restore(&leader, None).expect_err("no task could start there");
+    assert!(refusal.ends_with("run `goatctl node activate w1` first"), "{refusal}");
+    assert!(forced_restore(&leader, Some(TARGET)).is_ok());
+}
