@@ -14,6 +14,7 @@ mod empty_starts;
 mod ended_servers;
 mod fill_order;
 mod findings;
+mod global_readers;
 mod image_volumes;
 mod init_scripts;
 mod left_copies;

@@ -460,6 +460,18 @@ def test_a_new_service_starts_with_an_earlier_copy_with_a_warning(cluster: Clust
     expect(created.stderr, "copied has only earlier copies")
 
 
+def test_a_reader_of_sent_files_gets_a_writer(project: Project) -> None:
+    project.put("html/page", "welcome")
+    reader = service("./html:/srv:ro")
+    project.write({"nginx": reader})
+    project.apply()
+    project.write({"nginx": reader, "edge": reader | {"deploy": {"mode": "global"}}, "php": service("./html:/www")})
+    expect(project.apply("--dry-run"), "edge is global, and has the files in /srv only on the node of")
+    project.write({"nginx": reader, "php": service("./html:/www")})
+    assert "warning" not in project.apply()
+    assert project.inside("nginx", "cat /srv/page") == "welcome"
+
+
 @pytest.mark.full
 def test_apply_warns_of_the_backups_of_a_global_writer(cluster: Cluster, project: Project) -> None:
     cluster.goatctl("secret", "create", "global-writer", "-", stdin="password")

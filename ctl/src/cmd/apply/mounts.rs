@@ -59,6 +59,7 @@ impl Comparison<'_> {
         }
         self.warn_about_new_volumes(findings);
         self.warn_about_missing_sources(findings);
+        super::global_readers::warn(self.stack, findings);
     }
 
     /// Returns the present spec of a service, under this name or an earlier one.
@@ -165,12 +166,22 @@ impl Comparison<'_> {
         let Some(sent) = spec.files.iter().find(|other| other.target == file.target) else {
             // A missing source becomes a volume that stands for its directory, or stays the volume that it was.
             let is_of_project = |mount: &Mount| mount.source.starts_with(&format!("{}__", self.stack.name));
-            return new_mount.is_some_and(is_of_project) && (old_mount.is_none() || old_mount == new_mount);
+            let is_filled_by_writer = new_mount.is_some_and(|mount| self.is_filled_by_other(spec, mount));
+            return new_mount.is_some_and(is_of_project)
+                && !is_filled_by_writer
+                && (old_mount.is_none() || old_mount == new_mount);
         };
         // An empty source is sent as an archive without files.
         let is_emptied =
             |own: &StackFile| version(&sent.name, &own.name).is_some() && !has_content(&own.data, &sent.target, spec);
         sent.is_archive && sent.name != file.name && old_mount.is_none() && self.stack.files.iter().any(is_emptied)
+    }
+
+    /// Whether another service sends files of the project to the place that a mount shows.
+    fn is_filled_by_other(&self, spec: &ServiceSpec, mount: &Mount) -> bool {
+        let mut sent =
+            self.stack.sent_directories.iter().filter(|it| it.volume == mount.source && it.service != spec.name);
+        sent.any(|it| it.files.keys().any(|path| path.starts_with(&mount.subpath) && path != Path::new(&mount.subpath)))
     }
 
     fn add_missing_source(&self, spec: &ServiceSpec, file: &ServiceFile, findings: &mut Findings) {
