@@ -129,6 +129,15 @@ fn is_absent(store: &str, text: &str) -> bool {
         && (!store.starts_with("s3:") || ABSENT_IN_S3.iter().any(|part| reason.contains(part)))
 }
 
+/// Returns the size in the output of `restic stats`.
+fn size_in(stats: &str) -> Option<u64> {
+    // restic 0.19.0 prints its progress first.
+    let json: serde_json::Value = serde_json::from_str(stats.trim_start_matches(|c| c != '{')).ok()?;
+    let size = json["total_uncompressed_size"].as_u64().max(json["total_size"].as_u64());
+    // restic 0.14 counts 0 bytes for a backup that has just got another id, and ends with 0.
+    size.filter(|_| json["snapshots_count"] != 0)
+}
+
 /// Whether an error of `restic stats` names a directory or data that the index lacks.
 fn is_unindexed(text: &str) -> bool {
     text.contains("not found in repository") || text.contains("> not found")
@@ -366,10 +375,7 @@ impl<'a> Restic<'a> {
 
     async fn count_bytes(&self, snapshot: &str, mode: &str) -> Result<u64, Error> {
         let stats = self.run(&["--no-lock", "stats", "--json", snapshot, "--mode", mode], LONG_TIMEOUT).await?;
-        // restic 0.19.0 prints its progress first.
-        let json = serde_json::from_str::<serde_json::Value>(stats.trim_start_matches(|c| c != '{'));
-        let size = json.ok().and_then(|it| it["total_uncompressed_size"].as_u64().max(it["total_size"].as_u64()));
-        size.ok_or_else(|| Error::permanent(format!("restic has named no size: {stats:.200}")))
+        size_in(&stats).ok_or_else(|| Error::permanent(format!("restic has named no size: {stats:.200}")))
     }
 
     /// Stores the size of a backup in the store. The backup gets a new id.
@@ -497,6 +503,12 @@ mod tests {
                 format!("unable to open config file: Stat: {reason} Is there a repository at this location? {store}");
             assert_eq!(is_absent(store, &text), expected, "{reason}");
         }
+    }
+
+    #[test]
+    fn a_backup_that_is_gone_is_not_an_empty_one() {
+        assert_eq!(size_in(r#"{"total_size":0,"total_file_count":0,"snapshots_count":0}"#), None);
+        assert_eq!(size_in(r#"{"total_size":0,"total_file_count":1,"snapshots_count":1}"#), Some(0));
     }
 
     #[test]
