@@ -293,6 +293,10 @@ impl Process {
             _ if text.contains("already locked") => Error::passing(format!(
                 "{LOCKED} {store}; if none is using it, the lock ends after 30 min, or with `restic unlock --remove-all`"
             )),
+            Some(_) if text.contains("certificate signed by unknown authority") => Error::permanent(format!(
+                "the node does not trust the certificate of the store {store}; add its authority on each node, as with \
+                 `update-ca-certificates`: {text}"
+            )),
             None => Error::passing("restic was killed"),
             _ => wrong_key(store, &text).unwrap_or_else(|| Error::permanent(format!("the store {store}: {text}"))),
         }
