@@ -16,6 +16,7 @@ mod scripts;
 mod set_aside;
 mod similar_names;
 pub(super) mod steps;
+pub mod store_secrets;
 mod stored_options;
 mod stores;
 pub mod transfer;

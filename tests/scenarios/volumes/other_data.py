@@ -439,6 +439,14 @@ def test_backups_that_get_an_outdated_password_are_named(project: Project, direc
         output = project.apply()
     expect(output, "the first content of the secret shop-key; the new one is shop-key.v2")
 
+    project.write({"db": service("data:/data", secrets=["key"])}, volumes={"data": {"name": "data"}}, secrets={"key": {"file": "key"}})
+    project.put("key", "third")
+    project.apply()
+    for number, (secret, content) in enumerate([("shop-key", "the first"), ("shop-key.v2", "an earlier")]):
+        words = ["volume", "backup", "data", "--store", directory / f"store-{number}", "--password-secret", secret, "--schedule", "0 3 29 2 *"]
+        for output in (project.cluster.attempt(*words).stderr, project.apply()):
+            expect(output, f"{content} content of the secret {secret}; the new one is shop-key.v3")
+
 
 def test_a_restore_names_each_copy_of_an_earlier_cluster(cluster: Cluster, project: Project, directory: Path) -> None:
     deploy(project, service("data:/data"), "rows")

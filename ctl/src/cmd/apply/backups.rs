@@ -14,6 +14,7 @@ use crate::client::Client;
 use crate::cmd::changed_mounts::has_tasks;
 use crate::cmd::file;
 use crate::cmd::restore::current_services;
+use crate::cmd::volume::store_secrets::{self, secrets_of};
 use crate::cmd::volume::{backup, databases, parts};
 use crate::command_context::CommandContext;
 use crate::compose::Stack;
@@ -50,6 +51,7 @@ impl BackupChanges {
         let saved = rows.iter().filter(has_backup).map(|row| row.volume.clone()).collect();
         let stored: BTreeMap<_, _> = rows.into_iter().filter_map(|row| Some((row.volume, row.settings?))).collect();
         let resolved = |settings: &v1::BackupSettings| BackupSettings::try_from(settings.clone()).ok();
+        let specs = || stack.services.iter().map(|service| &service.spec);
         let mut changes = BTreeMap::new();
         for (name, declared) in &stack.backups {
             let owner = stored.get(name).map(|it| &it.stack).filter(|it| !it.is_empty() && **it != stack.name);
@@ -67,6 +69,7 @@ impl BackupChanges {
             let wanted = wanted_settings(stack, name, declared, stored.get(name));
             if let Some(wanted) = &wanted {
                 warn_about_unused_options(stack, name, wanted);
+                store_secrets::warn_if_superseded(specs(), name, wanted);
                 warn_about_global_writers(&context.client, stack, name).await?;
             }
             if stored.get(name).and_then(resolved) != wanted.as_ref().and_then(resolved) {
@@ -78,6 +81,7 @@ impl BackupChanges {
         for (name, settings) in &stored {
             if !stack.backups.contains_key(name) {
                 warn_about_absent_service(stack, name, &settings.dump_service);
+                store_secrets::warn_if_superseded(specs(), name, settings);
             }
             if settings.stack == stack.name
                 && !stack.backups.contains_key(name)
@@ -329,11 +333,6 @@ fn mounting<'a>(stack: &'a Stack, volume: &'a str) -> impl Iterator<Item = &'a S
     specs.filter(move |spec| spec.mounts.iter().any(|mount| mount.source == volume)).map(|spec| &spec.name)
 }
 
-fn secrets_of(settings: &v1::BackupSettings) -> impl Iterator<Item = &String> {
-    let names = settings.store.iter().flat_map(|store| [&store.password_secret, &store.credentials_secret]);
-    names.filter(|name| !name.is_empty())
-}
-
 fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSettings) {
     let warn = |text: String| print_stderr(&format!("warning: the backups of {volume}: {text}"));
     if wanted.schedule.is_empty() && !wanted.time_zone.is_empty() {
@@ -364,12 +363,6 @@ fn warn_about_unused_options(stack: &Stack, volume: &str, wanted: &v1::BackupSet
     let writers = servers.filter(|spec| spec.mounts.iter().any(|mount| mount.source == volume && !mount.read_only));
     if service.is_empty() && !wanted.dump_command.is_empty() && writers.count() > 1 {
         warn("they fail while several services write it; name the one for the dump with `service`".into());
-    }
-    for secret in secrets_of(wanted) {
-        let mut used = stack.services.iter().flat_map(|it| &it.spec.files).filter(|it| it.kind == FileKind::Secret);
-        if let Some(later) = used.find(|it| it.name != *secret && file::version(&it.name, secret).is_some()) {
-            warn(format!("they keep the first content of the secret {secret}; the new one is {}", later.name));
-        }
     }
 }
 

@@ -6,7 +6,7 @@ use goat_proto::convert::{DUMP_METHOD, PAUSE_METHOD, STOP_METHOD};
 use goat_proto::v1::{BackUpVolumeRequest, Backup, BackupSettings, BackupStore, SetBackupsRequest, VolumeBackups};
 use serde_json::json;
 
-use super::{life_text, named, parts, scripts, stored_options, stores, transfer};
+use super::{life_text, named, parts, scripts, store_secrets, stored_options, stores, transfer};
 use crate::cli::{BackupArgs, StoreFlags};
 use crate::client::{Client, TransfersClient, new_request_id};
 use crate::cmd::file::report;
@@ -117,9 +117,11 @@ pub async fn back_up(context: &CommandContext, args: BackupArgs) -> Result<(), F
         stack: known.stack,
         store: Some(store),
     };
+    let specs = present_specs(client).await?;
+    store_secrets::warn_if_superseded(specs.iter(), &name, &settings);
     if has_new_dump {
         warn_about_dump(&name, &settings.dump_command);
-        parts::warn_about_dump(present_specs(client).await?.iter(), &name);
+        parts::warn_about_dump(specs.iter(), &name);
     }
     super::databases::warn_if_other(&name, &settings.dump_command, &settings.load_command);
     if args.schedule.is_some() {
