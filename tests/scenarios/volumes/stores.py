@@ -282,6 +282,14 @@ def test_the_cache_hides_no_upload_that_was_cut_short(cluster: Cluster, director
 
 
 @pytest.mark.full
+def test_a_restic_that_ends_at_an_unreadable_backup_gets_the_remedy(cluster: Cluster, directory: Path, hook: Path) -> None:
+    save(cluster, directory, "rows")
+    hook.write_text('case "$*" in *snapshots*) echo "failed to load snapshot ec927fa2: invalid data returned" >&2; exit 1;; esac')
+    for command in ("backups", "backup"):
+        expect(cluster.refusal("volume", command, "data"), "move the file snapshots/ec927fa2* out of the store")
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("damage", ["rm -f index/*", "truncate -s 50 $(ls -S data/*/* | head -1)"], ids=["index", "contents"])
 def test_a_backup_whose_prune_damages_the_store_is_no_success(cluster: Cluster, directory: Path, hook: Path, damage: str) -> None:
     rows = os.urandom(100_000).hex()

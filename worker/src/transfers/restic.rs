@@ -153,6 +153,8 @@ fn update_status(status: &mut String, line: &str) -> bool {
 fn with_remedy(error: Error) -> Error {
     let text = error.text.to_lowercase();
     let may_be_damage = error.is_permanent && !is_silent(&error) && !REFUSALS.iter().any(|part| text.contains(part));
+    // restic cannot forget a backup that it cannot load, and the error has the remedy for that.
+    let may_be_damage = may_be_damage && damage::unreadable_backup(&error.text).is_none();
     let remedy = "`restic check` names damaged backups, and `restic forget ID` deletes one";
     if may_be_damage { Error::permanent(format!("{remedy}; {}", error.text)) } else { error }
 }

@@ -298,7 +298,12 @@ impl Process {
                  `update-ca-certificates`: {text}"
             )),
             None => Error::passing("restic was killed"),
-            _ => wrong_key(store, &text).unwrap_or_else(|| Error::permanent(format!("the store {store}: {text}"))),
+            _ => wrong_key(store, &text).unwrap_or_else(|| {
+                let remedy = self.unreadable_backup().map(|id| {
+                    format!("; move the file snapshots/{id}* out of the store, since restic cannot load that backup")
+                });
+                Error::permanent(format!("the store {store}: {text}{}", remedy.unwrap_or_default()))
+            }),
         }
     }
 }
