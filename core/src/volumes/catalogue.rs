@@ -267,6 +267,7 @@ impl Catalogue {
             ));
         }
         let previous = self.0.iter().rfind(|it| it.id != chosen.id && it.is_dump && it.is_in_series_of(chosen));
+        let previous = previous.map(|it| self.larger_before(it).unwrap_or(it));
         if let Some(previous) = previous.filter(|it| it.cluster == chosen.cluster && it.differs_in_command(chosen)) {
             return Some(format!(
                 "the dump {:.8} was made with another command than the one before; if it is of the wrong database, restore \

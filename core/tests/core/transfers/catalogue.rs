@@ -268,6 +268,10 @@ fn a_dump_by_hand_displaces_none_of_another_command() {
     let wanted = Wanted { volume: "data", id: "", cluster: "own", life: Some(FIRST), is_dump: true };
     let remark = Catalogue(backups.to_vec()).remark_on(&backups[2], wanted);
     assert!(remark.is_some_and(|text| text.contains("another command")));
+
+    let large = |time, sum| StoredBackup { size_bytes: Some(100 << 20), ..dump(time, sum) };
+    let backups = [large("2027-01-01T01", 1), dump("2027-01-01T02", 2), large("2027-01-01T03", 1)];
+    assert_eq!(Catalogue(backups.to_vec()).remark_on(&backups[2], wanted), None, "a small dump is no advice");
 }
 
 #[test]
