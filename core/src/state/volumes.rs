@@ -85,11 +85,32 @@ impl Volumes {
 
     /// Returns the copies of a path with data of a removed service, as before a rename, or of the owner of this step, with its name.
     fn inherited_paths(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Vec<(&str, &Volume)> {
-        let prefix = volume::path_record(&volume::name_of(mount, spec, task, None), "");
-        let rows = self.0.range((prefix.clone(), NodeId::from_bits(0))..).map(|(_, row)| row);
-        let records = rows.map_while(|row| Some((row.name.strip_prefix(&prefix)?, row))).take(MAX_PATH_COPIES);
+        let records = self.records_of_path(&volume::name_of(mount, spec, task, None));
         let is_passed_on = |service: &Service| service.removed || service.spec.placement.after.contains(&spec.name);
         records.filter(|(name, _)| state.service_by_name(name).is_none_or(is_passed_on)).collect()
+    }
+
+    /// Returns the copies of a path, each with the name of the service that has data in it.
+    fn records_of_path(&self, path: &str) -> impl Iterator<Item = (&str, &Volume)> + use<'_> {
+        let prefix = volume::path_record(path, "");
+        let rows = self.0.range((prefix.clone(), NodeId::from_bits(0))..).map(|(_, row)| row);
+        rows.map_while(move |row| Some((row.name.strip_prefix(&prefix)?, row))).take(MAX_PATH_COPIES)
+    }
+
+    /// Returns another service's copy of a path that a job or a step works on, if the task's node has none. Its files in an empty
+    /// directory would let that service start there.
+    fn path_of_peer(&self, state: &State, task: &Task, spec: &ServiceSpec, mount: &Mount) -> Option<&Volume> {
+        let is_peer = |other: &Service| {
+            let works_for_it = spec.job.is_some() || other.spec.placement.after.contains(&spec.name);
+            works_for_it && !other.removed && volume::common_path(spec, &other.spec).is_some()
+        };
+        let records = self.records_of_path(&volume::name_of(mount, spec, task, None));
+        let copies = Vec::from_iter(records.filter(|(name, _)| state.service_by_name(name).is_some_and(is_peer)));
+        if mount.is_shared || copies.iter().any(|(_, row)| Some(row.node) == task.node) {
+            return None;
+        }
+        let is_allowed = |node: &Node| spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node));
+        copies.into_iter().map(|(_, row)| row).find(|row| state.node(row.node).is_none_or(is_allowed))
     }
 
     /// Returns the copy of a path that a task would inherit within its stack, if its node were not away or drained.
@@ -262,8 +283,9 @@ pub fn required_data(state: &State, task: &Task) -> Vec<RequiredData> {
             return None;
         }
         let own = state.volumes.unused_paths(state, task, spec, mount).first().copied();
-        let node_name =
-            own.or_else(|| state.volumes.absent_inherited_path(state, task, spec, mount))?.node_name.clone();
+        let inherited = || state.volumes.absent_inherited_path(state, task, spec, mount);
+        let of_peer = || state.volumes.path_of_peer(state, task, spec, mount);
+        let node_name = own.or_else(inherited).or_else(of_peer)?.node_name.clone();
         Some(RequiredData { source, node_name, is_marked: false })
     });
     volumes.chain(paths).collect()

@@ -1,16 +1,20 @@
 //! Data that existed is found or missed aloud, has one writer, and is named before a node goes.
 
 use goat_core::codec::FORMAT;
+use goat_core::model::docker_names::STACK_LABEL;
 use goat_core::model::validate::{data_warnings, validate_writers};
 use goat_core::model::volume::{self, FoundVolume, MAX_REPORTED};
-use goat_core::model::{LifeId, Mode, Mount, NodeId, OnDisconnect, ServiceSpec, TaskState, UpdateOrder, Version};
+use goat_core::model::{
+    Availability, Job, LifeId, Mode, Mount, NodeId, OnDisconnect, RestartCondition, ServiceSpec, TaskState,
+    UpdateOrder, Version,
+};
 use goat_core::orphans::{LabeledContainer, is_orphaned};
 use goat_core::state::command::Action;
 use goat_core::state::required_data;
 use goat_core::volumes::node_data::{self, DataAtStake};
 
 use super::{DB, mounting};
-use crate::support::{Leader, Registration, roomy, spec};
+use crate::support::{Leader, Registration, restarting, roomy, spec};
 
 fn starting_first(mut spec: ServiceSpec) -> ServiceSpec {
     spec.update.order = UpdateOrder::StartFirst;
@@ -291,4 +295,21 @@ fn an_older_copy_does_not_take_over_the_row_of_a_later_machine_with_its_name() {
     assert!(leader.state.volumes().get("pg", later).is_some_and(|row| !row.is_spare));
     assert!(leader.state.volumes().get("pg", node).is_some_and(|row| row.is_spare));
     assert_eq!(leader.newest(DB, 1).node, None);
+}
+
+#[test]
+fn the_first_run_of_a_job_needs_the_data_that_its_stack_has_in_a_path() {
+    for (is_paused, expected) in [(true, &["/srv/db"][..]), (false, &[])] {
+        let in_stack = ServiceSpec { labels: [(STACK_LABEL.into(), "shop".into())].into(), ..mounting("/srv/db", 1) };
+        let (mut leader, node) = running(in_stack.clone());
+        report(&mut leader, node, &volume::path_record("/srv/db", &in_stack.name), Some(node));
+        if is_paused {
+            leader.done(Action::SetAvailability { node, availability: Availability::Pause });
+        }
+        let job = ServiceSpec { name: "job".into(), job: Some(Job::default()), ..in_stack };
+        let id = leader.service(2, restarting(RestartCondition::No, job));
+        leader.settle();
+        let required = required_data(&leader.state, leader.newest(id, 1));
+        assert_eq!(Vec::from_iter(required.into_iter().map(|data| data.source)), expected);
+    }
 }

@@ -115,7 +115,8 @@ pub(super) async fn check(runtime: &DockerRuntime, request: &StartRequest) -> Re
             }
             let way = way_to_empty_start(request);
             format!(
-                "the path {source:?} is empty on this node, but has data on {node}; copy the data, or start without it: {way}"
+                "the path {source:?} is empty on this node, but has data on {node}; activate that node if it is paused or \
+                 drained, copy the data, or start without it: {way}"
             )
         } else {
             let fate = match inspect_volume(runtime, source).await? {
