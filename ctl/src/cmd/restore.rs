@@ -121,6 +121,7 @@ async fn view_cluster(context: &CommandContext, saved: &State, with_volumes: boo
         later_services,
         completed_services: completed_services(saved),
         outdated_volumes: outdated_volumes(saved, &present),
+        copies: present,
         nodes: context.client.list_nodes(None).await?.nodes,
     })
 }

@@ -528,3 +528,15 @@ def test_the_hint_for_the_volumes_of_replicas_names_one_that_can_be_imported(clu
     wait_until("the node has reported the image", lambda: "/data" in cluster.attempt("service", "scale", f"{project.name}-db", "1").stderr)
     project.write({"db": service("data:/data", image="declaring")}, volumes={"data": {"name": "part-{{.Task.Slot}}"}})
     expect(project.refusal(), "goatctl volume import part-1 ~/part-1", "do the same for each other replica")
+
+
+def test_a_restored_service_and_a_scheduled_job_are_told_of_a_closed_node(cluster: Cluster, project: Project, directory: Path) -> None:
+    job = service("data:/data", deploy={"mode": "replicated-job"}, restart="no") | {"x-goat": {"job": {"schedule": "0 3 29 2 *"}}}
+    project.write({"db": service("data:/data"), "report": job}, volumes={"data": {}})
+    project.apply()
+    home = cluster.node_of(f"{project.name}_data")
+    cluster.goatctl("operator", "snapshot", "save", directory / "snapshot")
+    cluster.goatctl("service", "rm", f"{project.name}-db")
+    expect(cluster.attempt("node", "drain", home).stderr, f"runs of {project.name}-report wait until {home} is active")
+    restored = cluster.attempt("operator", "snapshot", "restore", directory / "snapshot", f"{project.name}-db", "--yes")
+    expect(restored.stderr, f"{project.name}-db cannot start", f"goatctl node activate {home}")

@@ -33,12 +33,21 @@ struct Stranded {
     by_volumes: BTreeSet<String>,
     /// A path may be on a server, in which case the task moves.
     by_paths: BTreeSet<String>,
+    /// The jobs that have a schedule and a volume on the node, but no task now.
+    scheduled_jobs: BTreeSet<String>,
 }
 
 /// Warns, and asks on a terminal unless the user has used `--force`. A script gets the drain that it has always got.
 /// `can_move`: whether the command can wait for a move.
 pub async fn confirm(context: &CommandContext, node: &str, force: bool, can_move: bool) -> Result<Choice, Failure> {
-    let Stranded { by_volumes, by_paths } = find(&context.client, node).await?;
+    let Stranded { by_volumes, by_paths, scheduled_jobs } = find(&context.client, node).await?;
+    if !scheduled_jobs.is_empty() {
+        print_stderr(&format!(
+            "warning: runs of {} wait until {node} is active again, since their volumes are there; \
+             `goatctl node drain {node} --move-volumes` takes them along",
+            list(&scheduled_jobs)
+        ));
+    }
     if !by_volumes.is_empty() {
         print_stderr(&format!(
             "warning: the drain stops tasks of {} until {node} is active again, since their volumes are there; \
@@ -170,9 +179,13 @@ async fn find(client: &Client, node: &str) -> Result<Stranded, Failure> {
     }
     let tasks = wanted_tasks(client, data[0].node_id.clone()).await?;
     let present: BTreeSet<&String> = tasks.iter().map(|task| &task.service_id).collect();
-    for service in client.list_services(None).await?.services.iter().filter(|service| present.contains(&service.id)) {
+    for service in client.list_services(None).await?.services.iter().filter(|service| !service.removed) {
         let spec = spec_of(service.spec.as_ref())?;
-        if binding_mounts(&spec).any(|mount| data.iter().any(|row| may_be_named(mount, &spec, &row.name))) {
+        let is_tied = binding_mounts(&spec).any(|mount| data.iter().any(|row| may_be_named(mount, &spec, &row.name)));
+        if !present.contains(&service.id) {
+            let has_schedule = spec.job.as_ref().is_some_and(|job| job.schedule.is_some());
+            stranded.scheduled_jobs.extend((is_tied && has_schedule).then_some(spec.name));
+        } else if is_tied {
             stranded.by_volumes.insert(spec.name);
         } else if has_path(&spec, &data) {
             stranded.by_paths.insert(spec.name);

@@ -15,6 +15,8 @@ use crate::cmd::second_writers::{Rivals, as_started};
 #[derive(Debug, Default)]
 pub(super) struct ClusterView {
     pub services: Vec<CurrentService>,
+    /// The volumes and the paths of all nodes.
+    pub copies: Vec<v1::Volume>,
     /// Names of the jobs with a run in progress.
     pub running_jobs: BTreeSet<String>,
     /// All volumes, if the snapshot has any, or a service has mounts.

@@ -1,10 +1,12 @@
 //! Names the effects of a restore that may be harmless, and so need no `--force`: the volume of an image may be unused, and a
 //! step may still complete or be restored next.
 
-use goat_core::model::ServiceSpec;
+use goat_core::model::volume::{binding_mounts, may_be_named};
+use goat_core::model::{Availability, ServiceSpec};
 use goat_core::service_restore::CurrentService;
 use goat_core::state::can_keep_tasks;
 use goat_core::state::command::ServiceChange;
+use goat_proto::v1::Volume;
 
 use super::risks::ClusterView;
 use crate::client::Client;
@@ -30,11 +32,30 @@ pub(super) async fn print(client: &Client, changes: &[ServiceChange], cluster: &
             && present().all(|now| now.id != change.id)
         {
             sent_file_warnings(saved).iter().for_each(|warning| print_stderr(warning));
+            print_closed_nodes(saved, cluster);
         }
         if let Some(saved) = saved
             && !keeps_tasks
         {
             print_open_steps(client, saved, &unchanged).await;
+        }
+    }
+}
+
+/// Names the nodes that have a volume of a returning service, and take no new task.
+fn print_closed_nodes(saved: &ServiceSpec, cluster: &ClusterView) {
+    for node in cluster.nodes.iter().filter(|node| node.availability != Availability::Active.as_str()) {
+        let is_needed = |copy: &&Volume| {
+            copy.node_id == node.id
+                && !copy.is_spare
+                && !copy.is_per_node
+                && binding_mounts(saved).any(|mount| may_be_named(mount, saved, &copy.name))
+        };
+        if let Some(copy) = cluster.copies.iter().find(is_needed) {
+            print_stderr(&format!(
+                "warning: {} cannot start, since its volume {} is on {2}, which is paused or drained; run `goatctl node activate {2}`",
+                saved.name, copy.name, node.name
+            ));
         }
     }
 }
