@@ -219,7 +219,7 @@ def test_the_dump_of_a_deleted_volume_is_loaded_after_its_service_is_back(cluste
 def test_a_drain_that_cannot_take_a_volume_along_stops_nothing(cluster: Cluster) -> None:
     home = create_database(cluster)
     cluster.create_container_service("agent", ":", "--mount", "data:/data:ro", "--mode", "global")
-    expect(cluster.refusal("node", "drain", home, "--move-volumes"), "a volume of db cannot move")
+    expect(cluster.refusal("node", "drain", home, "--move-volumes"), "agent does not follow the volume data", "was not drained")
     assert rows_of(cluster) == "rows"
 
 
