@@ -106,7 +106,11 @@ impl Volumes {
         };
         let records = self.records_of_path(&volume::name_of(mount, spec, task, None));
         let copies = Vec::from_iter(records.filter(|(name, _)| state.service_by_name(name).is_some_and(is_peer)));
-        if mount.is_shared || copies.iter().any(|(_, row)| Some(row.node) == task.node) {
+        // Parallel tasks may be meant to have a directory each.
+        if mount.is_shared
+            || !volume::has_one_writer(mount, spec)
+            || copies.iter().any(|(_, row)| Some(row.node) == task.node)
+        {
             return None;
         }
         let is_allowed = |node: &Node| spec.placement.constraints.iter().all(|constraint| constraint.holds_on(node));

@@ -299,14 +299,19 @@ fn an_older_copy_does_not_take_over_the_row_of_a_later_machine_with_its_name() {
 
 #[test]
 fn the_first_run_of_a_job_needs_the_data_that_its_stack_has_in_a_path() {
-    for (is_paused, expected) in [(true, &["/srv/db"][..]), (false, &[])] {
+    for (is_paused, replicas, expected) in [(true, 1, &["/srv/db"][..]), (false, 1, &[]), (true, 2, &[])] {
         let in_stack = ServiceSpec { labels: [(STACK_LABEL.into(), "shop".into())].into(), ..mounting("/srv/db", 1) };
         let (mut leader, node) = running(in_stack.clone());
         report(&mut leader, node, &volume::path_record("/srv/db", &in_stack.name), Some(node));
         if is_paused {
             leader.done(Action::SetAvailability { node, availability: Availability::Pause });
         }
-        let job = ServiceSpec { name: "job".into(), job: Some(Job::default()), ..in_stack };
+        let job = ServiceSpec {
+            name: "job".into(),
+            job: Some(Job::default()),
+            mode: Mode::Replicated { replicas },
+            ..in_stack
+        };
         let id = leader.service(2, restarting(RestartCondition::No, job));
         leader.settle();
         let required = required_data(&leader.state, leader.newest(id, 1));
