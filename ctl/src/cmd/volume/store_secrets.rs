@@ -16,11 +16,8 @@ pub fn warn_if_superseded<'a>(specs: impl Iterator<Item = &'a ServiceSpec>, volu
     let files = specs.flat_map(|spec| &spec.files).filter(|it| it.kind == FileKind::Secret);
     let used: Vec<&String> = files.map(|it| &it.name).collect();
     for secret in secrets_of(settings) {
-        let (base, own) =
-            match secret.rsplit_once(".v").and_then(|(base, _)| Some((base, file::version(secret, base)?))) {
-                Some(later) => later,
-                None => (secret.as_str(), 1),
-            };
+        let numbered = secret.rsplit_once(".v").and_then(|(base, _)| Some((base, file::version(secret, base)?)));
+        let (base, own) = numbered.unwrap_or((secret, 1));
         if let Some(later) = used.iter().find(|name| file::version(name, base).is_some_and(|version| version > own)) {
             let content = if own == 1 { "the first" } else { "an earlier" };
             print_stderr(&format!(
